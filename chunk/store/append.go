@@ -26,7 +26,8 @@ const (
 	groupBytes = 1 << 20
 	// maxStaged limits the bytes that are staged but not yet written. Further writes wait.
 	maxStaged = 32 << 20
-	// maxWaiting limits the bytes of waiting writes. Further writes are rejected.
+	// maxWaiting is the backlog of waiting writes from which the store gets rid of what it can. It refuses none:
+	// writers wait for its replies, and bound what they have outstanding (chunk/volume, chunk/server).
 	maxWaiting = 128 << 20
 	// keptSpares limits the groups kept for reuse.
 	keptSpares = 4

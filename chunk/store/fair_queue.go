@@ -129,7 +129,7 @@ func (w *workload) accountFor(q *wire.Request) *account {
 // mustYield reports whether a request has to wait. It is then retried in time. The answer does not depend
 // on the request's size, so the writes of an account stay in order. v may be nil.
 func (s *Store) mustYield(v *vol, q *wire.Request) bool {
-	if v == nil || len(q.Data) == 0 || s.waitingBytes > maxWaiting/2 { // more would soon be rejected
+	if v == nil || len(q.Data) == 0 || s.waitingBytes > maxWaiting/2 { // each held write takes memory
 		return false
 	}
 	a := v.load.accountFor(q)

@@ -334,14 +334,6 @@ func TestMissIsOneRead(t *testing.T) {
 	mustOK(t, read())
 }
 
-func TestReadIsParkedHoweverManyWritesWait(t *testing.T) {
-	e := newEvicted(t)
-	e.s.waitingBytes = maxWaiting
-	read := e.send(readOf(1, 0, 1, 0))
-	e.deliver()
-	mustOK(t, read())
-}
-
 // A read looks for tags only in a volume that is known to have some.
 func TestDeferredTagIsFoundThroughLongChain(t *testing.T) {
 	e := newEvicted(t)

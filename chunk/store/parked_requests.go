@@ -33,10 +33,6 @@ func (s *Store) serve(c *caller, q *wire.Request, out *outbox) error {
 			return err
 		}
 	}
-	if len(q.Data) > 0 && s.refuseWaiting(c, q, out) { // the others are small, and the server bounds their number
-		s.awaitNothing()
-		return nil
-	}
 	p := &parked{held: s.keep(c, q), started: starts, granted: s.fair.granted}
 	if s.parked[q.Volume] = append(queue, p); starts {
 		s.awaitParked(p)

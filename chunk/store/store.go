@@ -203,7 +203,7 @@ type Store struct {
 	habit     flushPredictor
 
 	waiting      []*held                    // writes waiting for space or for the disk
-	waitingBytes int64                      // of waiting and parked requests; ≤ maxWaiting
+	waitingBytes int64                      // of waiting and parked requests
 	parked       map[ids.VolumeID][]*parked // requests waiting for index pages, oldest first
 	scanning     *layerScan                 // of the parked request that is running, if any
 

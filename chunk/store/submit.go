@@ -62,12 +62,12 @@ func (s *Store) retry(out *outbox) error {
 	var kept []*held
 	var writesWait bool
 	for i, w := range s.waiting {
-		data := len(w.q.Data) > 0
-		if data && (writesWait || s.mustYield(s.vols[w.q.Volume], &w.q)) {
+		data, useless := len(w.q.Data) > 0, s.waitingBytes > maxWaiting && s.abandoned(w)
+		if data && !useless && (writesWait || s.mustYield(s.vols[w.q.Volume], &w.q)) {
 			kept = append(kept, w)
 			continue
 		}
-		if s.admits(&w.q) == errWait {
+		if !useless && s.admits(&w.q) == errWait {
 			if !data { // nothing after it can fit either
 				kept = append(kept, s.waiting[i:]...)
 				break
@@ -240,7 +240,7 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		switch err {
 		case nil:
 		case errWait:
-			s.hold(c, q, out)
+			s.hold(c, q)
 			return nil
 		default:
 			out.fail(c, q.Kind, q.ID, err)
@@ -325,21 +325,17 @@ func (h *held) bytes() int64 {
 }
 
 // hold queues a copy of a request until there is space for it.
-func (s *Store) hold(c *caller, q *wire.Request, out *outbox) {
-	if !s.refuseWaiting(c, q, out) {
-		h := s.keep(c, q)
-		s.waiting = append(s.waiting, h)
-		s.noteHeld(h)
-	}
+func (s *Store) hold(c *caller, q *wire.Request) {
+	h := s.keep(c, q)
+	s.waiting = append(s.waiting, h)
+	s.noteHeld(h)
 }
 
-// refuseWaiting fails a request that has to wait if too many do, and reports whether it has.
-func (s *Store) refuseWaiting(c *caller, q *wire.Request, out *outbox) bool {
-	if s.waitingBytes+(&held{c, *q}).bytes() <= maxWaiting {
-		return false
-	}
-	out.fail(c, q.Kind, q.ID, status.Errorf(status.NoSpace, "%d MiB of writes are already waiting for the disk or for space", maxWaiting>>20))
-	return true
+// abandoned reports whether a waiting write will be refused, because its writer has since sealed the volume
+// over another connection, or was replaced. That writer has sent it again, so its window does not bound the copies.
+func (s *Store) abandoned(h *held) bool {
+	v := s.vols[h.q.Volume]
+	return v != nil && len(h.q.Data) > 0 && (h.q.Epoch < v.epoch || v.superseded(h.c, h.q.Kind))
 }
 
 // keep returns a copy of a request that has to wait.
