@@ -69,8 +69,8 @@ const (
 var redialBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 
 // defaultHold limits the bytes queued in a link: its outbox, and the requests held back by the
-// window. A link that exceeds it closes its connection. The engine's own limit on operations in
-// flight is lower.
+// window. A link that exceeds it closes its connection. Only a faulty sender gets there: an engine
+// waits for replies at volume.ReplicaWindow.
 const defaultHold = 256 << 20
 
 // Config describes the chunk server to connect to.

@@ -131,7 +131,9 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 	}
 	for _, v := range byID {
 		v.leased.Store(int64(sent + lease))
-		v.extend()
+		if v.extend(); v.awaitsRenewal() {
+			v.step(&volume.Lease{Asked: sent})
+		}
 		if v.unlease(sent) {
 			g.wg.Go(func() { v.tellUnleased(lendWait) }) // a slow commit must not delay heartbeats
 		}
@@ -191,6 +193,12 @@ func (v *Volume) extend() {
 	if v.extended.Swap(int64(until)) != int64(until) {
 		v.step(&volume.Lease{Until: until})
 	}
+}
+
+func (v *Volume) awaitsRenewal() bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.engine.AwaitsRenewal()
 }
 
 const superseded = "metadata has assigned the volume to another writer"

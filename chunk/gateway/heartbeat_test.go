@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -117,5 +118,29 @@ func TestAttachDoesNotReturnASupersededVolume(t *testing.T) {
 	r.meta.ok(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "h2", Session: "other", Takeover: true}}})
 	if _, err := r.g.Attach(r.patience(), "v", false); status.Of(err) != status.Held {
 		t.Fatalf("after a takeover, the attach returns %v", err)
+	}
+}
+
+// A fencing agent that has stopped leaves its host without leases, and an empty volume has no member that
+// could confirm a read or a flush.
+func TestEmptyVolumeIsServedAndDetachedWithoutLease(t *testing.T) {
+	m := &grantor{memMeta: newMeta(t), lease: time.Hour}
+	g := testGateway(t, m, "h1")
+	g.cfg.LeaseCap = func() time.Duration { return 0 }
+	v, err := g.Attach(t.Context(), "v", false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer v.close()
+	w := make(waiter, 1)
+	v.Submit([]*volume.Op{{Kind: volume.OpFlush, User: w}})
+	if len(w) > 0 {
+		t.Fatal("the flush has completed without any proof that the epoch is current")
+	}
+	if _, err := g.renew(); err != nil || len(w) == 0 {
+		t.Fatalf("the flush still waits after a heartbeat (%v)", err)
+	}
+	if err := g.Detach(t.Context(), "v", false); err != nil {
+		t.Error(err)
 	}
 }

@@ -83,6 +83,9 @@ func (v *Volume) tick(resting bool, tick *volume.Tick) (busy bool) {
 		v.extend()
 		v.step(tick)
 		v.followAddr()
+		if time.Duration(v.leased.Load()) > linux.SinceBoot() && v.awaitsRenewal() { // metadata responds, but the engine has no lease
+			v.g.RenewNow()
+		}
 	}
 	return !v.resting.Load()
 }

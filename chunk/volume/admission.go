@@ -24,6 +24,15 @@ func (q *opQueue) push(op *Op) {
 	q.tail = op
 }
 
+// pop removes the first operation of a queue that is not empty.
+func (q *opQueue) pop() *Op {
+	op := q.head
+	if q.head, op.next = op.next, nil; q.head == nil {
+		q.tail = nil
+	}
+	return op
+}
+
 func (q *opQueue) takeAll() *Op {
 	op := q.head
 	q.head, q.tail = nil, nil
@@ -40,8 +49,20 @@ func (e *Engine) admitAll(op *Op) {
 	}
 }
 
-// admit accepts an operation, splits it into pieces and starts each piece. Package nbd has already
-// checked the bounds, but the volume's size may have changed since, so they are checked again.
+// pass admits an operation as soon as the volume's limits allow.
+func (e *Engine) pass(op *Op) {
+	if !e.hold(op) {
+		e.admit(op)
+	}
+}
+
+// outOfBounds repeats the check of package nbd, because the volume's size may have changed since.
+func (e *Engine) outOfBounds(op *Op) bool {
+	end := e.bound(op)
+	return op.Off > end || op.Len > end-op.Off || op.Header && op.Off < e.HeaderOffset()
+}
+
+// admit accepts or refuses an operation.
 func (e *Engine) admit(op *Op) {
 	if op.Kind == OpFlush {
 		e.stats.Flushes++
@@ -50,11 +71,12 @@ func (e *Engine) admit(op *Op) {
 		e.flush.next = append(e.flush.next, op)
 		return
 	}
-	if end := e.bound(op); op.Off > end || op.Len > end-op.Off || op.Header && op.Off < e.HeaderOffset() {
+	if e.outOfBounds(op) {
 		e.done(op, status.Invalid)
 		return
 	}
 	if e.freeze != nil && op.Kind != OpRead {
+		op.passed = true
 		e.freeze.ops.push(op)
 		return
 	}
@@ -71,6 +93,13 @@ func (e *Engine) admit(op *Op) {
 	} else {
 		e.stats.Writes++
 	}
+	if op.Kind != OpRead || e.readHasTurn(op) {
+		e.startPieces(op)
+	}
+}
+
+// startPieces splits an operation into pieces, and starts each.
+func (e *Engine) startPieces(op *Op) {
 	if op.Kind == OpTrim { // whole blocks only
 		end := (op.Off + op.Len) / ids.BlockSize * ids.BlockSize
 		op.Off = (op.Off + ids.BlockSize - 1) / ids.BlockSize * ids.BlockSize
@@ -194,9 +223,10 @@ func (e *Engine) start(p piece) {
 	j.keptZeros = p.allZero && e.keepsZeros(c, p)
 	j.merging = !p.aligned() || j.rewrites()
 	for _, o := range c.jobs {
-		if o != j && o.overlaps(first, count) && j.waitsFor(o) {
+		if o != j && o.overlaps(first, count) && j.waitsFor(o) && (!o.shadowed || j.rewrites()) {
 			o.waiters = append(o.waiters, waiter{job: j})
 			j.after++
+			o.shadowed = o.shadowed || len(o.waiters) >= fewWaiters && j.first <= o.first && o.first+ids.Block(o.count) <= j.first+ids.Block(j.count)
 		}
 	}
 	if j.merging {
@@ -206,6 +236,10 @@ func (e *Engine) start(p piece) {
 		e.begin(j)
 	}
 }
+
+// fewWaiters is the number of waiters from which a job may be shadowed. Otherwise each of many writes to one
+// block would wait for all the others.
+const fewWaiters = 16
 
 // begin starts a job that waits for no other.
 func (e *Engine) begin(j *job) {
@@ -255,6 +289,7 @@ func (e *Engine) partDone(op *Op, k status.Kind) {
 	if op.parts--; op.parts > 0 {
 		return
 	}
+	e.window.used[laneRead] -= op.cost
 	switch {
 	case (op.Kind != OpRead && op.FUA || op.exposed) && op.failed == status.OK && !(op.stored && e.clean()):
 		e.flush.next = append(e.flush.next, op)

@@ -37,7 +37,7 @@ func newBench(b *testing.B, depth int) *benchEngine {
 	for i := range testStores {
 		x.step(&Up{i, 1})
 	}
-	x.step(&Lease{1 << 60})
+	x.step(&Lease{Until: 1 << 60})
 	for e.State() != Serving {
 		x.answer()
 	}

@@ -17,7 +17,8 @@
 // # Where to read
 //
 //	Step          an event arrives, with the time           engine.go, event.go
-//	admit         an operation is split into pieces         admission.go
+//	admit         an operation is split into pieces         admission.go, long_zeroing.go
+//	window        what is in flight is bounded              window.go
 //	issue         a piece gets space and a version          free_space.go, write.go
 //	accepted      replicas reply; the client is answered    write.go
 //	read, flush   the other two data paths                  read.go, read_confirm.go, flush.go
@@ -131,6 +132,8 @@ type Engine struct {
 	durable  ids.Version // all in-sync replicas are durable up to this version, which is below every write in flight
 	inFlight jobList     // issued writes, lowest version first
 	freeJobs []*job
+	window   window
+	backlog  backlog
 
 	waiting   opQueue // operations that arrived during the attach
 	leaseTill time.Duration
@@ -276,7 +279,7 @@ func (e *Engine) Step(now time.Duration, ev Event, out *Out) {
 	switch ev := ev.(type) {
 	case *Submit:
 		for _, op := range ev.Ops {
-			op.at = now
+			op.at, op.passed, op.cost = now, false, 0
 			if op.Kind != OpFlush {
 				e.throttle.asked++
 			}
@@ -296,6 +299,7 @@ func (e *Engine) Step(now time.Duration, ev Event, out *Out) {
 		e.metaDone(ev)
 	case *Lease:
 		e.leased(ev.Until)
+		e.renewed(ev.Asked)
 	case *Refresh:
 		e.refresh(ev)
 	case *Limit:
@@ -354,6 +358,8 @@ func (e *Engine) advance() {
 	}
 	e.stepAttach()
 	e.releaseHeld()
+	e.stepWindow()
+	e.stepBacklog()
 	e.stepCharges()
 	e.startAllocate()
 	e.startFlush()
@@ -395,15 +401,21 @@ func (e *Engine) tick() {
 
 // submit admits one operation, or queues it until the volume is serving.
 func (e *Engine) submit(op *Op) {
-	op.answered, op.next = false, nil // the caller may reuse an Op
+	op.answered, op.next = false, nil        // the caller may reuse an Op
+	if op.whole != nil && e.state != Ended { // a freeze has held it, and a drain waits for its operation
+		e.admit(op)
+		return
+	}
 	switch e.state {
 	case Attaching:
 		e.waiting.push(op)
 	case Serving:
 		if e.crypt.locked && !op.Header {
 			e.waiting.push(op)
-		} else if !e.hold(op) {
+		} else if op.passed {
 			e.admit(op)
+		} else if !e.postpone(op) {
+			e.pass(op)
 		}
 	case Draining:
 		if e.hand != nil { // the handover may still be canceled
@@ -426,6 +438,10 @@ func (e *Engine) done(op *Op, k status.Kind) {
 	op.answered = true
 	e.throttle.note(op)
 	e.note(op, k)
+	if op.whole != nil {
+		e.partEnded(op, k)
+		return
+	}
 	e.out.Done = append(e.out.Done, Done{op, k})
 }
 
@@ -453,6 +469,10 @@ func (e *Engine) end(why string) {
 	}
 	e.waiting.takeAll()
 	e.throttle.held.takeAll()
+	e.window.reads.takeAll()
+	for _, r := range e.backlog.rests {
+		r.op = nil
+	}
 	if e.freeze != nil {
 		e.endFreeze(FreezeGivenUp, why)
 	}
@@ -478,6 +498,12 @@ func (e *Engine) unfinished() []*Op {
 	}
 	for op := e.throttle.held.head; op != nil; op = op.next {
 		add(op)
+	}
+	for op := e.window.reads.head; op != nil; op = op.next {
+		add(op)
+	}
+	for _, r := range e.backlog.rests {
+		add(r.op)
 	}
 	for _, rd := range e.viewing {
 		add(rd.op)

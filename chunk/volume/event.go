@@ -34,7 +34,7 @@ type Op struct {
 	Kind OpKind
 	FUA  bool // complete only once durable
 	Tail bool // may reach beyond the limit of a shrink
-	// Allocate marks a write of zeros that must take space, so that later writes there need none.
+	// Allocate makes an OpZero write real zeros, so that later writes there need no new space.
 	Allocate bool
 	// Header marks an operation on the encryption header (see HeaderOffset). Origin 0 selects the
 	// volume's own header; n selects that of the n-th origin, which can only be read.
@@ -63,6 +63,9 @@ type Op struct {
 	stored   bool          // a store takes part in the operation and would refuse an older epoch
 	exposed  bool          // it touched a chunk below its minimum of in-sync replicas: a flush precedes the answer
 	answered bool          // already in Out.Done; anything that still refers to it is late
+	passed   bool          // it has had its turn in the backlog and the throttle, and a freeze has held it
+	cost     int           // of a read, in the window
+	whole    *Op           // the operation of which it is a part (long_zeroing.go), or nil
 	next     *Op           // wait queue
 	at       time.Duration // time of submission
 }
@@ -173,8 +176,9 @@ type (
 		Result *pb.Result
 		Err    error // a status error; Unavailable and Unknown are retried
 	}
-	// Lease extends the right to serve reads until a time on the engine's clock.
-	Lease struct{ Until time.Duration }
+	// Lease extends the right to serve reads until a time on the engine's clock. If Asked is set,
+	// metadata has granted a renewal that was sent at that time, which confirms the earlier reads.
+	Lease struct{ Until, Asked time.Duration }
 	// Refresh delivers the volume's current metadata: its size, its members and, if requested, its
 	// chunk map as of the same moment.
 	Refresh struct {

@@ -86,6 +86,7 @@ func (e *Engine) findRoom(j *job) bool {
 		return true
 	}
 	s.asked, e.full.checks = slices.Clone(short), append(e.full.checks, s)
+	e.window.used[j.lane] += j.cost // so that no more writes rely on one report of space than may be in flight
 	top := e.layers.top
 	for _, r := range short {
 		q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagNoData, Chunk: j.c.id, Layer: top, Chain: e.layers.chain, Block: j.first, Count: j.count}
@@ -98,6 +99,7 @@ func (e *Engine) findRoom(j *job) bool {
 			if s.asked = slices.DeleteFunc(s.asked, func(o *replica) bool { return o == r }); len(s.asked) > 0 {
 				return
 			}
+			e.window.used[j.lane] -= j.cost
 			if e.full.checks = slices.DeleteFunc(e.full.checks, func(o *spaceCheck) bool { return o == s }); e.state != Ended {
 				e.spaceChecked(s)
 			}
@@ -213,11 +215,11 @@ func (e *Engine) notFull(j *job) {
 	e.full.jobs = slices.DeleteFunc(e.full.jobs, func(o *job) bool { return o == j })
 }
 
-// fullOn returns the hosts whose stores have not accepted the waiting writes.
+// fullOn returns the hosts whose stores have refused the waiting writes.
 func (e *Engine) fullOn() (hosts []string) {
 	for _, j := range e.full.jobs {
 		for pos, r := range j.c.replicas {
-			if (j.need&^j.have)&(1<<pos) != 0 && !slices.Contains(hosts, r.host) {
+			if j.need&j.refused&(1<<pos) != 0 && !slices.Contains(hosts, r.host) {
 				hosts = append(hosts, r.host)
 			}
 		}

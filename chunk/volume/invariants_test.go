@@ -23,6 +23,16 @@ func (e *Engine) broken() string {
 	if open != e.openJobs {
 		return fmt.Sprintf("%d jobs are open, and %d are counted", open, e.openJobs)
 	}
+	var used [laneRead]int
+	for _, j := range e.inFlight.all() {
+		used[j.lane] += j.cost
+	}
+	for _, s := range e.full.checks {
+		used[s.job.lane] += s.job.cost
+	}
+	if !slices.Equal(used[:], e.window.used[:laneRead]) || e.window.used[laneRead] != 0 && e.throttle.asked == e.throttle.answered {
+		return fmt.Sprintf("the window counts %v, and the jobs cost %v", e.window.used, used)
+	}
 	if e.durable >= e.inFlight.lowest() {
 		return fmt.Sprintf("durable up to %v, and %v is in flight", e.durable, e.inFlight.lowest())
 	}
@@ -34,7 +44,7 @@ func (e *Engine) broken() string {
 			}
 		}
 		switch {
-		case busy != r.busy:
+		case busy != r.busy || busy == 0 && r.writing != 0:
 			return fmt.Sprintf("%s owes %d answers, and %d are counted", r.host, busy, r.busy)
 		case r.alive > e.suspicions || r.suspected > e.suspicions:
 			return r.host + " has answered, or is suspected since, a doubt that nobody had"

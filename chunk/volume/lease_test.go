@@ -80,3 +80,17 @@ func TestConfirmImpossibleWithOnlyChunksBeyondTheEnd(t *testing.T) {
 		w.fail("reads may be confirmed")
 	}
 }
+
+func TestRenewalConfirmsOnlyEarlierReads(t *testing.T) {
+	w := newWorld(t, 1)
+	w.lease = time.Nanosecond
+	w.serving()
+	var got []status.Kind
+	w.now += time.Second
+	w.peek(0, &got)
+	w.now += time.Second
+	w.peek(0, &got)
+	if w.step(&Lease{Asked: w.now}); len(got) != 1 || !w.e.AwaitsRenewal() {
+		w.fail("the reads were answered %v", got)
+	}
+}

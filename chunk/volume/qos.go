@@ -94,11 +94,7 @@ func (e *Engine) releaseHeld() {
 		return
 	}
 	for op := t.held.head; op != nil && t.limit.Start(e.now, cost(op)); op = t.held.head {
-		if t.held.head = op.next; t.held.head == nil {
-			t.held.tail = nil
-		}
-		op.next = nil
-		e.admit(op)
+		e.admit(t.held.pop())
 	}
 }
 

@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -18,7 +19,7 @@ import (
 // epoch, according to the membership in metadata at that time. Only this writer's commands had
 // changed that membership, and a member whose addition has an unknown outcome is required. So that
 // member would have replied Fenced. It follows that a volume without a known chunk cannot be
-// confirmed, and its reads wait for a lease. See docs/dev/protocol.md (P4) and ADR 0022.
+// confirmed by a round, and its reads wait for a renewal. See docs/dev/protocol.md (P4) and ADR 0022.
 type confirm struct {
 	reads []*Op // covered by the current round; bounded by the operations in flight
 	need  int   // members that have not replied yet; 0: no round is running
@@ -63,6 +64,22 @@ func (e *Engine) startConfirm() {
 		})
 	}
 }
+
+// renewed completes the waiting reads that were invoked before a granted renewal was sent. The leader has
+// found this epoch current since then, so they need no lease. A host whose fencing agent has stopped gets none.
+func (e *Engine) renewed(asked time.Duration) {
+	e.leaseHeld = slices.DeleteFunc(e.leaseHeld, func(op *Op) bool {
+		if e.state == Ended || op.at >= asked {
+			return false
+		}
+		e.stats.Confirmed++
+		e.done(op, op.failed)
+		return true
+	})
+}
+
+// AwaitsRenewal reports whether reads are waiting that the members cannot confirm.
+func (e *Engine) AwaitsRenewal() bool { return len(e.leaseHeld) > 0 && !e.confirmable() }
 
 // Confirmable reports whether reads can currently be served without a lease.
 func (e *Engine) Confirmable() bool { return e.confirmable() }

@@ -86,6 +86,7 @@ type replica struct {
 	slots     []slot
 	free      []uint32
 	busy      int // requests outstanding
+	writing   int // the cost of the jobs among them
 	lastReply time.Duration
 	queue     hostQueue
 	alive     uint64 // it has replied to a request sent after this many suspicions; ≤ e.suspicions
@@ -180,6 +181,7 @@ func (e *Engine) send(r *replica, q *wire.Request, s slot) {
 	send := Send{Replica: r.index, Gen: r.gen, Req: q}
 	if s.job != nil {
 		q.Durable, send.payload = s.job.c.label(), &s.job.payload
+		r.writing += s.job.cost
 	}
 	if q.Flags&wire.FlagFrozen == 0 { // a frozen read may address an origin
 		q.Volume = e.volume
@@ -242,7 +244,9 @@ func (e *Engine) freeSlot(r *replica, i uint32) slot {
 	s := r.slots[i]
 	r.slots[i] = slot{tag: s.tag}
 	r.free = append(r.free, i)
-	r.busy--
+	if r.busy--; s.job != nil {
+		r.writing -= s.job.cost
+	}
 	return s
 }
 

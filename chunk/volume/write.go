@@ -32,13 +32,18 @@ type job struct {
 	after      int         // number of jobs that this one waits for
 	edges      int         // edge reads outstanding, plus one until all have been sent
 	shared     []ids.Block // partly covered blocks that earlier jobs touch, and that it has yet to get
+	shadowed   bool        // a job with all its blocks waits for it, so later writes need only wait for that one
 	inherited  bool        // its read found data in an origin
 	overtaken  bool        // a newer write to one of its blocks has completed
 	need, have uint16      // bit i: c.replicas[i] must accept, has accepted
 	sent       uint16      // bit i: a reply is outstanding
+	refused    uint16      // bit i: its last reply was NoSpace
 	synced     uint16      // bit i: the write was durable there when it was accepted
 	durable    bool        // it asks for that (durable_write.go)
 	covers     uint64      // flushState.writes when it was issued
+	lane       lane
+	cost       int  // in its lane
+	queued     bool // it has waited for the window
 	unanswered int
 	done       bool
 	placed     bool // the stores have space for it
@@ -131,7 +136,7 @@ func (e *Engine) newJob(c *chunk, p piece, first ids.Block, count uint32) *job {
 	return j
 }
 
-// issue assigns the job its version once there is space for it, and sends it to every writable
+// issue assigns the job its version once it fits the window and the stores, and sends it to every writable
 // replica. The set of replicas that must accept the job is fixed here. It shrinks only through a
 // committed exclusion, and grows when a joiner becomes required.
 func (e *Engine) issue(j *job) {
@@ -139,7 +144,7 @@ func (e *Engine) issue(j *job) {
 		e.end("the epoch has run out of write versions; attach the volume again")
 		return
 	}
-	if !e.isCharged(j) || !e.hasKey(j) || !e.findRoom(j) {
+	if !e.isCharged(j) || !e.hasKey(j) || !e.hasTurn(j) || !e.findRoom(j) {
 		return
 	}
 	j.merging = false
@@ -150,6 +155,7 @@ func (e *Engine) issue(j *job) {
 	}
 	j.durable, j.covers = e.writesDurably(j), e.flush.writes
 	e.inFlight.push(j)
+	e.window.used[j.lane] += j.cost
 	for pos := range j.c.replicas {
 		if j.c.required(pos) {
 			j.need |= 1 << pos
@@ -202,7 +208,7 @@ func (e *Engine) sendJob(j *job, pos int) {
 // accepted handles a replica's reply to a job.
 func (e *Engine) accepted(r *replica, j *job, pos int, rep *wire.Reply) {
 	bit := uint16(1) << pos
-	j.sent &^= bit
+	j.sent, j.refused = j.sent&^bit, j.refused&^bit
 	j.unanswered--
 	must(j.unanswered >= 0, "write received more replies than it sent requests")
 	switch rep.Status {
@@ -216,6 +222,7 @@ func (e *Engine) accepted(r *replica, j *job, pos int, rep *wire.Reply) {
 		if f := j.c.backfills[pos]; f != nil && !f.asked {
 			e.failBackfill(f, "no space")
 		} else if r.inSync {
+			j.refused |= bit
 			e.isFull(j)
 		} else {
 			e.abortJoin(r, "no space")
@@ -250,6 +257,7 @@ func (e *Engine) check(j *job) {
 	}
 	must(j.version.Epoch() == e.epoch, "acknowledging a write that this epoch did not issue")
 	e.inFlight.remove(j)
+	e.window.used[j.lane] -= j.cost
 	e.deferral.blocks -= int64(j.count)
 	j.noteOvertaken()
 	e.noteUnflushed(j)

@@ -68,7 +68,7 @@ func TestWrittenZerosTakeNoSpace(t *testing.T) {
 func TestAllocatedZerosTakeSpace(t *testing.T) {
 	w := newWorld(t, 1)
 	w.serving()
-	w.do(&Op{Kind: OpWrite, Allocate: true, Len: testChunk, Data: make([]byte, testChunk)}, w.ok("write"))
+	w.do(&Op{Kind: OpZero, Allocate: true, Len: testChunk}, w.ok("write"))
 	if w.until("written", w.idle); w.storedBlocks() != testChunk/ids.BlockSize {
 		t.Errorf("only %d blocks are stored", w.storedBlocks())
 	}

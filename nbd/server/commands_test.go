@@ -102,9 +102,7 @@ func TestCommandsReachTheVolume(t *testing.T) {
 		{Kind: volume.OpTrim, Off: 4096, Len: 8192},
 		{Kind: volume.OpZero, FUA: true, Off: 100, Len: 3 << 20},
 		{Kind: volume.OpRead, Off: 0, Len: 1 << 20},
-		{Kind: volume.OpWrite, FUA: true, Off: 100, Len: 1<<20 - 100},
-		{Kind: volume.OpWrite, FUA: true, Off: 1 << 20, Len: 1 << 20},
-		{Kind: volume.OpWrite, FUA: true, Off: 2 << 20, Len: 100},
+		{Kind: volume.OpZero, Allocate: true, FUA: true, Off: 100, Len: 2 << 20},
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -112,7 +110,7 @@ func TestCommandsReachTheVolume(t *testing.T) {
 		t.Fatalf("got %+v", m.ops)
 	}
 	for i := range want {
-		if g := m.ops[i]; g.Kind != want[i].Kind || g.FUA != want[i].FUA || g.Off != want[i].Off || g.Len != want[i].Len {
+		if g := m.ops[i]; g.Kind != want[i].Kind || g.Allocate != want[i].Allocate || g.FUA != want[i].FUA || g.Off != want[i].Off || g.Len != want[i].Len {
 			t.Errorf("operation %d is %+v, want %+v", i, g, want[i])
 		}
 	}

@@ -1,6 +1,9 @@
 package server
 
-import "time"
+import (
+	"runtime"
+	"time"
+)
 
 // StandStill makes s believe that the process last ran d ago.
 func (s *Server) StandStill(d time.Duration) { s.lastRan.Store(int64(s.now() - d)) }
@@ -24,6 +27,36 @@ func (s *Server) Held() (requests, bytes int) {
 		c.mu.Unlock()
 	}
 	return requests, bytes
+}
+
+// Waiting returns the number of connections that wait for the budget.
+func (s *Server) Waiting() (n int) {
+	for _, c := range s.pick(func(c *conn) bool { return c.open }) {
+		c.mu.Lock()
+		if c.waiting {
+			n++
+		}
+		c.mu.Unlock()
+	}
+	return n
+}
+
+// OutwaitUnread makes the connections that wait for the budget believe that Config.Unread has passed, and
+// returns when they have dealt with that.
+func (s *Server) OutwaitUnread() {
+	for _, c := range s.pick(func(c *conn) bool { return c.open }) {
+		c.mu.Lock()
+		if c.waiting {
+			c.readAt, c.stalled = min(c.readAt, s.now()-s.cfg.Unread), true
+		}
+		for c.waiting && c.stalled {
+			c.mu.Unlock()
+			c.changed.Broadcast()
+			runtime.Gosched()
+			c.mu.Lock()
+		}
+		c.mu.Unlock()
+	}
 }
 
 // Leaving returns the number of connections that were told to end.

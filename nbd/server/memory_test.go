@@ -7,7 +7,6 @@ import (
 	"net"
 	"path/filepath"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -95,7 +94,7 @@ func complete(done []volume.Done) {
 
 func (m *memory) do(op *volume.Op) status.Kind {
 	if m.record {
-		m.ops = append(m.ops, volume.Op{Kind: op.Kind, FUA: op.FUA, Off: op.Off, Len: op.Len})
+		m.ops = append(m.ops, volume.Op{Kind: op.Kind, Allocate: op.Allocate, FUA: op.FUA, Off: op.Off, Len: op.Len})
 	}
 	if m.refuse != status.OK {
 		return m.refuse
@@ -108,8 +107,8 @@ func (m *memory) do(op *volume.Op) status.Kind {
 		return status.OK
 	}
 	b := m.data[op.Off : op.Off+op.Len]
-	switch op.Kind {
-	case volume.OpRead:
+	switch {
+	case op.Kind == volume.OpRead:
 		for i := range op.States {
 			op.States[i] = volume.BlockData
 			if !m.present[(op.Off+uint64(i)*ids.BlockSize)/memoryThin] {
@@ -119,8 +118,8 @@ func (m *memory) do(op *volume.Op) status.Kind {
 		if op.States == nil {
 			copy(op.Data, b)
 		}
-	case volume.OpWrite:
-		copy(b, op.Data)
+	case op.Kind == volume.OpWrite || op.Allocate:
+		clear(b[copy(b, op.Data):])
 		m.written += op.Len
 		for i := op.Off / memoryThin; i <= (op.Off+op.Len-1)/memoryThin; i++ {
 			m.present[i] = true
@@ -290,27 +289,4 @@ func dial(t testing.TB, uri string, conf *tls.Config) *client.Client {
 		}
 	})
 	return c
-}
-
-// counting is a volume of zeros that counts the bytes written to it.
-type counting struct {
-	size           uint64
-	bytes, batches atomic.Uint64
-}
-
-func (v *counting) Size() uint64                        { return v.size }
-func (v *counting) ReadOnly() bool                      { return false }
-func (v *counting) Extents(_, n uint64) []volume.Extent { return []volume.Extent{{Len: n}} }
-func (v *counting) Submit(ops []*volume.Op) {
-	v.batches.Add(1)
-	done := make([]volume.Done, 0, len(ops))
-	for _, op := range ops {
-		if op.Kind != volume.OpWrite || uint64(len(op.Data)) != op.Len {
-			done = append(done, volume.Done{Op: op, Status: status.Internal})
-			continue
-		}
-		v.bytes.Add(op.Len)
-		done = append(done, volume.Done{Op: op})
-	}
-	complete(done)
 }

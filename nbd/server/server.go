@@ -53,9 +53,9 @@ type Config struct {
 	MaxBytes    int           // their data (default 64 MiB, at least nbd.MaxPayload)
 	MaxAllBytes int           // data of all connections (default 2 GiB); beyond it, one data request each
 	Handshake   time.Duration // timeout for the whole handshake (default 10 s)
-	// Unread is how long requests may stay unread in a socket before the connection is closed and
-	// they are discarded. A write that the client has timed out and resent must not later overwrite
-	// newer data. The default is 4 s, a third of the 12 s after which a device of nbd/kernel
+	// Unread is how long requests may stay unread in a socket before the client may have sent them
+	// again. They are then discarded with the connection, unless they only wait for the budget
+	// and nothing suggests that (budget.go). The default is 4 s, a third of the 12 s after which a device of nbd/kernel
 	// resends a request on another connection. Other clients wait longer.
 	Unread time.Duration
 	Linger time.Duration // how long Using waits for an idle client to disconnect (default 3 s)
@@ -260,6 +260,7 @@ func (s *Server) opened(c *conn) bool {
 	if _, ok := s.conns[c]; !ok || s.closed {
 		return false
 	}
+	c.join(s.users[c.name])
 	c.open, s.users[c.name] = true, append(s.users[c.name], c)
 	return true
 }
@@ -267,9 +268,14 @@ func (s *Server) opened(c *conn) bool {
 func (s *Server) ended(c *conn) {
 	s.closeConn(c.nc)
 	c.mu.Lock()
-	s.held.Add(-int64(c.bytes)) // requests that were read but never completed
+	left := c.bytes // requests that were read but never completed
 	c.over = true
 	c.mu.Unlock()
+	s.held.Add(-int64(left))
+	if c.overdrawn > 0 {
+		c.overdraft.Add(-c.overdrawn)
+		s.wakeReaders(c.name)
+	}
 	s.mu.Lock()
 	delete(s.conns, c)
 	if c.open {

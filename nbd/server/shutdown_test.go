@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/proto/status"
@@ -189,23 +190,33 @@ func TestRequestLimit(t *testing.T) {
 	}
 }
 
-// Preallocating 4 GiB is one batch of writes that share one buffer of zeros.
+// A preallocation of any length is one operation, and leaves the connection's budget to other requests.
 func TestProvisioningOf4GiB(t *testing.T) {
-	v := &counting{size: 8 << 30}
-	s := serve(t, server.Config{Exports: exports{"v": v}})
+	m := newMemory(0)
+	m.hold()
+	s := serve(t, server.Config{Exports: sized{m, 8 << 30}})
 	nc := rawTransmission(t, "unix", s.sock, "v")
-	before := heap()
 	mustWrite(t, nc, nbd.AppendRequest(nil, nbd.Request{Type: nbd.CmdWriteZeroes, Flags: nbd.CmdNoHole, Off: 4097, Len: 1<<32 - 1, Cookie: 3}))
-	if errno, cookie := simple(t, nc); errno != 0 || cookie != 3 {
-		t.Errorf("error %d for %d", errno, cookie)
+	mustWrite(t, nc, write4k(4, 0))
+	waitFor(t, "both requests", func() bool { return m.kept() == 2 })
+	m.mu.Lock()
+	if op := m.keptBack[0]; op.Kind != volume.OpZero || !op.Allocate || op.Off != 4097 || op.Len != 1<<32-1 {
+		t.Errorf("the volume got %+v", op)
 	}
-	if n, k := v.bytes.Load(), v.batches.Load(); n != 1<<32-1 || k != 1 {
-		t.Errorf("%d bytes were written in %d batches", n, k)
-	}
-	if grown := int64(heap()) - int64(before); grown > 8<<20 {
-		t.Errorf("the heap has grown by %d bytes", grown)
-	}
+	m.refuse = status.NoSpace
+	m.mu.Unlock()
+	m.letGo()
 }
+
+// sized exports a volume as if it had another size.
+type sized struct {
+	*memory
+	size uint64
+}
+
+func (v sized) Size() uint64                       { return v.size }
+func (v sized) List() []string                     { return nil }
+func (v sized) Open(string) (volume.Target, error) { return v, nil }
 
 // Nothing would ever remove them, and a later export of that name would inherit them.
 func TestDropKeepsNoCountersOfItsConnections(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 //
 //  1. read the reader's loop: everything received becomes one batch
 //  2. decode headers and payloads are taken from the receive buffer
-//  3. take a request is validated once and charged to the budget
+//  3. take a request is validated once and charged to the budget (budget.go)
 //  4. submit the batch goes to the volume in one call
 //  5. fill the socket is read again
 //  6. Complete operations complete, on any goroutine and in any order
@@ -35,13 +35,11 @@ const bufferBytes = 160 << 10
 // request is one command, from the arrival of its header until its reply is sent.
 type request struct {
 	op      volume.Op
-	more    []volume.Op // further operations of a preallocation
-	parts   int         // operations not yet completed; guarded by c.mu
-	failed  status.Kind // first failure of an operation; guarded by c.mu
+	failed  status.Kind // guarded by c.mu
 	c       *conn
 	req     nbd.Request
 	buf     *nbd.Buffer   // data of a read or write
-	asked   bool          // its operations were prepared for the volume
+	asked   bool          // its operation was prepared for the volume
 	held    int           // bytes of the connection's budget
 	at      time.Duration // server time at which it was read
 	data    []byte        // payload of the reply
@@ -53,15 +51,10 @@ type request struct {
 const headBytes = 72
 
 const (
-	provisionPiece = 1 << 20  // bytes of zeros per operation of a preallocation
-	provisionHeld  = 16 << 10 // budget charged per such operation; 4 GiB fill the default budget
-	cacheBytes     = 1 << 20  // maximum prefetch for a CACHE hint
-	maxExtents     = 4 << 10  // per BLOCK_STATUS reply; the client requests the rest
-	statusBytes    = 64 << 20 // range that one BLOCK_STATUS reply describes block by block
+	cacheBytes  = 1 << 20  // maximum prefetch for a CACHE hint
+	maxExtents  = 4 << 10  // per BLOCK_STATUS reply; the client requests the rest
+	statusBytes = 64 << 20 // range that one BLOCK_STATUS reply describes block by block
 )
-
-// zeros is the data of preallocating writes. Volumes only read it.
-var zeros [provisionPiece]byte
 
 var requests = sync.Pool{New: func() any { return new(request) }}
 
@@ -141,27 +134,6 @@ func (c *conn) take(req nbd.Request) error {
 	return nil
 }
 
-// cost returns the budget that a request consumes.
-func cost(req nbd.Request) int {
-	switch {
-	case req.Type == nbd.CmdRead || req.Type == nbd.CmdWrite:
-		return int(req.Len)
-	case req.Type == nbd.CmdCache:
-		return int(min(req.Len, cacheBytes))
-	case req.Type == nbd.CmdBlockStatus:
-		return maxExtents * nbd.ExtentSize
-	case provisions(req):
-		return (int(req.Len)/provisionPiece + 2) * provisionHeld
-	}
-	return 0
-}
-
-// provisions reports whether the client wants the range preallocated, which requires writing real
-// zeros.
-func provisions(req nbd.Request) bool {
-	return req.Type == nbd.CmdWriteZeroes && req.Flags&nbd.CmdNoHole != 0
-}
-
 // payload reads a write's data, or discards it. If the data has not fully arrived, the requests
 // decoded so far are submitted first.
 func (c *conn) payload(r *request, want bool) error {
@@ -193,66 +165,10 @@ func (c *conn) payload(r *request, want bool) error {
 	return err
 }
 
-// reserve charges one request with n bytes of data to the budget. refusing reports that the export
-// is being dropped and the request must be rejected. While the budget is exhausted the socket is
-// not read, and if that lasts longer than Unread, the connection ends.
-func (c *conn) reserve(n int) (refusing bool, err error) {
-	c.mu.Lock()
-	if c.room(n) {
-		c.reserved(n)
-		refusing = c.leaving == leaveRefusing
-		c.mu.Unlock()
-		return refusing, nil
-	}
-	c.mu.Unlock()
-	if err := c.submit(); err != nil { // the requests that hold the budget must be in flight
-		return false, err
-	}
-	loop.Leave(c.nc)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.stalled, c.waiting = false, true
-	defer func() { c.waiting = false }()
-	t := time.AfterFunc(c.s.cfg.Unread, c.stall)
-	defer t.Stop()
-	for !c.room(n) {
-		if c.stalled {
-			return false, status.Errorf(status.Timeout, "requests were unread for %v with %d requests and %d bytes in flight: the client must send them again", c.s.cfg.Unread, c.requests, c.bytes)
-		}
-		if c.leaving == leaveSilently {
-			return false, errLeaving
-		}
-		c.changed.Wait()
-	}
-	c.reserved(n)
-	return c.leaving == leaveRefusing, nil
-}
-
-// room reports whether a request of n bytes fits the budget. One request with data always fits, so
-// a waiting reader is woken by a completion on its own connection. The caller must hold c.mu.
-func (c *conn) room(n int) bool {
-	return c.requests < c.s.cfg.MaxRequests &&
-		(c.bytes == 0 || c.bytes+n <= c.s.cfg.MaxBytes && (n == 0 || c.s.held.Load()+int64(n) <= int64(c.s.cfg.MaxAllBytes)))
-}
-
-// reserved charges a request to the budget. The caller must hold c.mu.
-func (c *conn) reserved(n int) {
-	c.requests++
-	c.bytes += n
-	c.s.held.Add(int64(n))
-}
-
-func (c *conn) stall() {
-	c.mu.Lock()
-	c.stalled = true
-	c.mu.Unlock()
-	c.changed.Broadcast()
-}
-
-// prepare builds the volume operations for a request.
+// prepare builds the volume operation for a request.
 func (r *request) prepare() {
 	r.op = volume.Op{Off: r.req.Off, Len: uint64(r.req.Len), FUA: r.req.Flags&nbd.CmdFUA != 0, User: r.c}
-	r.parts, r.failed, r.asked = 1, status.OK, true
+	r.asked = true
 	switch r.req.Type {
 	case nbd.CmdRead, nbd.CmdCache:
 		r.op.Kind = volume.OpRead
@@ -267,32 +183,10 @@ func (r *request) prepare() {
 	case nbd.CmdTrim:
 		r.op.Kind = volume.OpTrim
 	case nbd.CmdWriteZeroes:
-		r.op.Kind = volume.OpZero
-		if provisions(r.req) {
-			r.provision()
-		}
+		r.op.Kind, r.op.Allocate = volume.OpZero, r.req.Flags&nbd.CmdNoHole != 0
 	case nbd.CmdFlush:
 		r.op.Kind, r.op.Off, r.op.Len = volume.OpFlush, 0, 0
 	}
-}
-
-// provision splits a preallocation into writes. They are all submitted in one batch. If later ones
-// were sent as earlier ones complete, they could overwrite data that a reconnected client has
-// written meanwhile.
-func (r *request) provision() {
-	off, end := r.op.Off, r.op.Off+r.op.Len
-	next := func() volume.Op {
-		op := r.op
-		stop := min(end, off-off%provisionPiece+provisionPiece)
-		op.Kind, op.Allocate, op.Off, op.Len, op.Data = volume.OpWrite, true, off, stop-off, zeros[:stop-off]
-		off = stop
-		return op
-	}
-	first := next()
-	for off < end {
-		r.more = append(r.more, next())
-	}
-	r.op, r.parts = first, 1+len(r.more)
 }
 
 // submit passes the batch to the volume and sends the replies that need no volume. Requests that
@@ -307,13 +201,14 @@ func (c *conn) submit() error {
 	if c.s.frozeSince(c.freezes, now) {
 		return status.Errorf(status.Timeout, "the server was paused for longer than %v: the client must send its requests again", c.s.cfg.Unread)
 	}
+	if c.mayBeGivenUp() {
+		return c.errUnread()
+	}
 	c.mu.Lock()
 	c.active = now
 	for _, r := range c.batch {
-		c.enter(&r.op, r, now)
-		for i := range r.more {
-			c.enter(&r.more[i], r, now)
-		}
+		r.op.Waited = now - r.at
+		c.inFlight[&r.op], c.ops = r, append(c.ops, &r.op)
 	}
 	c.mu.Unlock()
 	clear(c.batch)
@@ -322,13 +217,6 @@ func (c *conn) submit() error {
 	clear(c.ops)
 	c.ops = c.ops[:0]
 	return nil
-}
-
-// enter records an operation as in flight. The caller must hold c.mu.
-func (c *conn) enter(op *volume.Op, r *request, now time.Duration) {
-	op.Waited = now - r.at
-	c.inFlight[op] = r
-	c.ops = append(c.ops, op)
 }
 
 // sendAnswered sends the replies of requests that never went to the volume.
@@ -353,8 +241,11 @@ func (c *conn) sendAnswered() {
 func (c *conn) fill() error {
 	c.w = copy(c.buf, c.buf[c.r:c.w]) // at most a partial header
 	c.r = 0
-	if c.s.now()-c.readAt > c.s.cfg.Unread {
-		return status.Errorf(status.Timeout, "the volume accepted no requests for %v: the client must send them again", c.s.cfg.Unread)
+	if now := c.s.now(); now-c.readAt > c.s.cfg.Unread {
+		if now-c.waitedAt > c.s.cfg.Unread {
+			return status.Errorf(status.Timeout, "the volume accepted no requests for %v: the client must send them again", c.s.cfg.Unread)
+		}
+		c.noteLate()
 	}
 	for {
 		n, err := c.nc.Read(c.buf[c.w:])
@@ -397,8 +288,7 @@ func (c *conn) left() bool {
 
 var _ volume.Completer = (*conn)(nil)
 
-// Complete receives completed operations from the volume and sends the replies of the requests that
-// they finish.
+// Complete receives completed operations from the volume and sends their replies.
 func (c *conn) Complete(ds []volume.Done) {
 	now := c.s.now()
 	c.out.Lock()
@@ -411,18 +301,14 @@ func (c *conn) Complete(ds []volume.Done) {
 			continue
 		}
 		delete(c.inFlight, d.Op)
-		if d.Status != status.OK && r.failed == status.OK {
-			r.failed = d.Status
+		r.failed = d.Status
+		r.answer(r.failed)
+		if r.failed != status.OK {
+			c.stats.Erred(r.failed, now)
+			c.s.failed.Add(1)
 		}
-		if r.parts--; r.parts == 0 {
-			r.answer(r.failed)
-			if r.failed != status.OK {
-				c.stats.Erred(r.failed, now)
-				c.s.failed.Add(1)
-			}
-			c.stats.Note(r.req.Type, r.req.Len, now-r.at, r.failed != status.OK)
-			c.out.Add(r.head[:r.headLen], r.data, r)
-		}
+		c.stats.Note(r.req.Type, r.req.Len, now-r.at, r.failed != status.OK)
+		c.out.Add(r.head[:r.headLen], r.data, r)
 	}
 	last, leaving := len(c.inFlight) == 0, c.leaving != staying
 	c.mu.Unlock()
@@ -520,17 +406,7 @@ func (r *request) Sent() { r.c.release(r) }
 // left to the garbage collector: an engine whose epoch has ended completes operations whose data a
 // replica's sender may still be reading.
 func (c *conn) release(r *request) {
-	c.mu.Lock()
-	c.requests--
-	c.bytes -= r.held
-	if !c.over {
-		c.s.held.Add(-int64(r.held))
-	}
-	waiting := c.waiting
-	c.mu.Unlock()
-	if waiting {
-		c.changed.Broadcast()
-	}
+	c.refund(r.held)
 	if r.failed != status.OK && r.asked {
 		return
 	}

@@ -98,6 +98,7 @@ type request struct {
 
 	command   uint16 // the NBD command that does the same; it names the request in statistics
 	kind      volume.OpKind
+	allocate  bool   // a zeroed range must stay allocated
 	off, size uint64 // bytes of the volume
 	done      uint64 // bytes of the completed pieces; ≤ size
 	written   uint32 // bytes of data that the guest gets
@@ -120,7 +121,7 @@ func (r *request) decode(d disk, log dirtyLog) (result byte, forVolume bool) {
 	var head [requestHeadBytes]byte
 	r.chain.read(0, head[:])
 	sector, in, out := le.Uint64(head[8:]), r.chain.writable-1, r.chain.readable-requestHeadBytes
-	r.command, r.off, r.size, r.done, r.written, r.failures = nbd.CmdDisc, 0, 0, 0, 0, 0
+	r.command, r.off, r.size, r.done, r.written, r.failures, r.allocate = nbd.CmdDisc, 0, 0, 0, 0, 0, false
 	switch kind := le.Uint32(head[:]); kind {
 	case typeRead:
 		r.command, r.kind, r.size = nbd.CmdRead, volume.OpRead, in
@@ -160,10 +161,8 @@ func (r *request) decodeRange(kind uint32, dataBytes uint64) (sector uint64, res
 	switch {
 	case kind == typeDiscard && flags == 0:
 		r.command, r.kind = nbd.CmdTrim, volume.OpTrim
-	case kind == typeWriteZeroes && flags == rangeUnmap:
-		r.command, r.kind = nbd.CmdWriteZeroes, volume.OpZero
-	case kind == typeWriteZeroes && flags == 0: // the range must stay allocated, which takes real zeros
-		r.command, r.kind = nbd.CmdWriteZeroes, volume.OpWrite
+	case kind == typeWriteZeroes && flags&^rangeUnmap == 0:
+		r.command, r.kind, r.allocate = nbd.CmdWriteZeroes, volume.OpZero, flags == 0
 	default:
 		return 0, resultUnsupported
 	}
@@ -191,17 +190,13 @@ func (r *request) nextOp(user volume.Completer, fua bool) *volume.Op {
 	if r.op == nil {
 		r.op = new(volume.Op)
 	}
-	*r.op = volume.Op{Kind: r.kind, Off: r.off + r.done, Len: r.size, FUA: fua && r.kind != volume.OpRead, User: user}
+	*r.op = volume.Op{Kind: r.kind, Allocate: r.allocate, Off: r.off + r.done, Len: r.size, FUA: fua && r.kind != volume.OpRead, User: user}
 	if n := r.nextBytes(); n > 0 {
 		r.buf = nbd.GetBuffer(n)
 		r.op.Len, r.op.Data = uint64(n), r.buf.Bytes[:n]
 	}
-	switch r.command {
-	case nbd.CmdWrite:
+	if r.kind == volume.OpWrite {
 		r.chain.read(requestHeadBytes+r.done, r.op.Data)
-	case nbd.CmdWriteZeroes:
-		clear(r.op.Data)
-		r.op.Allocate = r.kind == volume.OpWrite
 	}
 	return r.op
 }

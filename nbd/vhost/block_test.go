@@ -63,7 +63,7 @@ func TestRequestsBecomeOperations(t *testing.T) {
 	}{
 		{virtio.Discard, 0, []volume.Op{{Kind: volume.OpTrim, Off: 512, Len: 3 * mib}}},
 		{virtio.WriteZeroes, rangeUnmap, []volume.Op{{Kind: volume.OpZero, Off: 512, Len: 3 * mib}}},
-		{virtio.WriteZeroes, 0, []volume.Op{{Kind: volume.OpWrite, Allocate: true, Off: 512, Len: 2*mib - 512}, {Kind: volume.OpWrite, Allocate: true, Off: 2 * mib, Len: mib + 512}}},
+		{virtio.WriteZeroes, 0, []volume.Op{{Kind: volume.OpZero, Allocate: true, Off: 512, Len: 3 * mib}}},
 	} {
 		r.ok(virtio.Write, 0, r.random(r.data(0, 4*mib)))
 		r.vol.submitted()

@@ -96,11 +96,11 @@ func (r *request) prepare() {
 			r.Type, r.Data, r.Off, r.Len = nbd.CmdBlockStatus, nil, op.Off+at, uint32(op.Len-at)
 		}
 	case volume.OpWrite:
-		if r.Type, r.Data = nbd.CmdWrite, op.Data; op.Allocate {
-			r.Type, r.Flags, r.Data = nbd.CmdWriteZeroes, r.Flags|nbd.CmdNoHole, nil
-		}
+		r.Type, r.Data = nbd.CmdWrite, op.Data
 	case volume.OpZero:
-		r.Type = nbd.CmdWriteZeroes
+		if r.Type = nbd.CmdWriteZeroes; op.Allocate {
+			r.Flags |= nbd.CmdNoHole
+		}
 	case volume.OpTrim:
 		r.Type = nbd.CmdTrim
 	case volume.OpFlush:
