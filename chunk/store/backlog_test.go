@@ -25,7 +25,7 @@ func busyStore(t *testing.T, in *inbox) (*Store, *lateWritesBelow) {
 
 func TestBusyStoreMakesWritesWait(t *testing.T) {
 	s, late := busyStore(t, newInbox())
-	q, last := put(2, 0, 1, 1, 1), &lastReply{}
+	q, last := put(2, 0, 32, 1, 1), &lastReply{}
 	if s.Submit([]*wire.Request{&q}, last); last.r != nil {
 		t.Errorf("the write was answered with %v", last.r.Err())
 	}
