@@ -27,7 +27,7 @@ type attachment struct {
 	served     bool                                       // the engine has reached the Serving state
 	lease      time.Duration                              // expiry of the read lease, by the gateway's clock
 	rekeying   bool                                       // the encryption header is being changed
-	doomed     bool                                       // an interrupted rekey is about to end the epoch
+	doomed     bool                                       // an interrupted rekey or preallocation is about to end the epoch
 	ring       *cipher.Ring                               // the checker's keys for an encrypted volume
 	clearBelow ids.Version                                // the volume began unencrypted: writes below this version may be sent as plaintext
 
@@ -113,6 +113,9 @@ func (a *attachment) bind(out *volume.Out) []outbox {
 		a.g.w.check.sentToCharged(s.Req)
 		if sick := a.g.w.sick; sick != nil {
 			sick.sent(a, s)
+		}
+		if large := a.g.w.large; large != nil {
+			large.noteSend(a, s)
 		}
 		p := a.peers[s.Replica]
 		if (p.link == nil && p.local == nil) || s.Gen <= p.base {
@@ -292,6 +295,9 @@ func (p *peer) note(what, why string) {
 func (p *peer) replies(gen uint64, rs []*wire.Reply) {
 	w := p.a.g.w
 	for _, r := range rs {
+		if w.large != nil {
+			w.large.noteReply(p, p.base+gen, r)
+		}
 		w.mix(r.ID ^ uint64(r.Kind)<<56 ^ uint64(r.Status)<<48)
 		w.mix(uint64(w.now) ^ uint64(r.Version))
 		if w.traces != nil {

@@ -51,6 +51,9 @@ func (w *world) boot() {
 		return
 	}
 	make := &pb.CreateVolume{Name: volumeName, SizeBytes: volumeBytes, Replicas: uint32(w.shape.replicas), ChunkBytes: chunkBytes, Tenant: w.tenant()}
+	if w.shape.large {
+		make.SizeBytes = largeVolumeBytes
+	}
 	if w.secrets != nil && !w.secrets.beginsPlain() {
 		make.WrappedBy = secretNames[0]
 	}

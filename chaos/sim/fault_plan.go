@@ -193,6 +193,8 @@ type shape struct {
 	imageCache bool          // clones read through their host's image cache
 	largeDisks bool          // twice the usual size
 	fewLayers  bool          // one host limits the volume to wire.FewLayers layers
+	large      bool          // the run has large requests; it cannot have resizes, rollbacks or power losses too
+	leaseless  bool          // the hosts' fencing agents have stopped, so renewals bring no lease
 	think      time.Duration // mean pause between a client's operations, of which one is in flight; 0: drawn
 }
 

@@ -248,6 +248,10 @@ func (a *attachment) renewed(rep *pb.RenewReply, sent time.Duration) {
 			a.refresh()
 		}
 	}
+	if a.g.w.shape.leaseless {
+		a.step(&volume.Lease{Asked: sent})
+		return
+	}
 	a.lease = max(a.lease, sent+time.Duration(rep.LeaseMs)*time.Millisecond)
 	a.step(&volume.Lease{Until: sent + time.Duration(rep.LeaseMs)*time.Millisecond})
 }

@@ -73,6 +73,9 @@ func newWorld(cfg Config) *world {
 	if w.shape.tasks {
 		w.tasks = newTasks(w)
 	}
+	if w.shape.large {
+		w.large = newLargeLoad(w)
+	}
 	if w.shape.sick {
 		w.sick = newSickRun(w)
 	}

@@ -51,6 +51,7 @@
 //	protection.go      policies, retention, backups and sweeps, which are in package protection
 //	coroutine.go       blocking production code
 //	workload.go        the clients, which write unique values
+//	large_requests.go  requests up to the protocol's limits, and the bound on what is in flight
 //	register.go        checks of ordering and durability (P1, P2, P3) per block
 //	checker.go         the other guarantees, and convergence
 //	fault_plan.go      fault kinds, fairness rules and plans
@@ -89,7 +90,7 @@ type Result struct {
 
 // Failure is a violated guarantee.
 type Failure struct {
-	Guarantee string // P1 to P8, "converge", "heal", "quota", "task", "backup" or "retention"
+	Guarantee string // P1 to P8, "converge", "heal", "bound", "quota", "task", "backup" or "retention"
 	At        time.Duration
 	Text      string
 }
@@ -225,6 +226,7 @@ func (w *world) everythingRead() {
 	w.check.allShown()
 	w.clonesRead()
 	w.tail.read()
+	w.large.read()
 	w.tasks.readResults()
 	w.check.chargesSettle()
 }
@@ -250,7 +252,7 @@ func (w *world) healthy() bool {
 	if a != nil && w.faults.healed && (a.rekeying || a.doomed || a.e.Info().InFlight > 0) { // a rekey has its own writes and faults
 		return false
 	}
-	return a != nil && a.allInSync() && w.load.idle() && w.tail.idle() && w.meta.idle() && w.settled(a) && (w.vms == nil || w.vms.well)
+	return a != nil && a.allInSync() && w.load.idle() && w.tail.idle() && w.large.idle() && w.meta.idle() && w.settled(a) && (w.vms == nil || w.vms.well)
 }
 
 // picture describes the state of the cluster for a failure message.

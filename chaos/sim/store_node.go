@@ -86,6 +86,8 @@ func (n *node) format() {
 	case n.disk.mem != nil:
 	case n.w.shape.healing != nil:
 		n.disk.mem = disk.NewMem(unequalDisks[n.index/n.w.shape.hosts] + growthBytes)
+	case n.w.shape.large:
+		n.disk.mem = disk.NewMem(largeDiskBytes + growthBytes)
 	case n.w.shape.largeDisks:
 		n.disk.mem = disk.NewMem(2*diskBytes + growthBytes)
 	default:
@@ -191,6 +193,9 @@ func (n *node) register(life int) {
 	s := n.opened
 	r := s.Runs()
 	st := &pb.Store{Id: n.id[:], Incarnation: uint64(s.Incarnation()), Host: n.host, CapacityBytes: 1 << 30, Life: uint64(s.Position().Opening)}
+	if n.w.shape.large { // the metadata service refuses a volume that could never be filled
+		st.CapacityBytes = 2 * largeVolumeBytes
+	}
 	op := &pb.RegisterStore{Store: st, Runs: &pb.StoreRuns{Last: r.Last, End: r.End, Next: r.Next}, Knows: n.knowledge()}
 	n.w.meta.agent(n.host).do(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: op}}, func(_ *pb.Result, err error) {
 		switch {

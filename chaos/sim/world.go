@@ -35,6 +35,7 @@ type world struct {
 	secrets  *secrets    // nil in runs without encryption
 	tasks    *tasks      // nil in runs without tasks
 	sick     *sickRun    // nil in runs without sick disks
+	large    *largeLoad  // nil in runs without large requests
 	healing  *healingRun // nil in runs whose faults all end
 
 	reached map[string]int // counts of rare situations, which tests require their runs to reach
