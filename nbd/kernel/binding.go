@@ -16,7 +16,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// recordDir has a file for each device. Like the devices, it does not survive a reboot.
+// recordDir has a file for each device, unless Config.RecordDir names another directory.
 const recordDir = "/run/cairn"
 
 // record is the binding of the device with this URI and owner. Another program may have attached the
@@ -56,15 +56,17 @@ func (r *record) save(path string) error {
 	return linux.Replace(path, b)
 }
 
-// bind records a device's new binding. A failure does not take the device from its user.
-func (r *record) bind(cfg Config, now ids.Binding) {
+// bind records a device's new binding.
+func (r *record) bind(cfg Config, now ids.Binding) error {
 	r.Binding = now
-	if err := r.save(recordPath(recordDir, cfg.Index)); err != nil {
-		cfg.Log.Warn("cannot record which volume a device has; after a restart, only its name is known", "device", path(cfg.Index), "err", err)
+	if err := r.save(recordPath(cfg.RecordDir, cfg.Index)); err != nil {
+		return fmt.Errorf("cannot record which volume %s has, so a restart could connect it to another: make %s writable: %w", path(cfg.Index), cfg.RecordDir, err)
 	}
+	return nil
 }
 
 // CheckBound returns status.Held if a device's URI has come to mean other data than the device has.
+// It knows only the devices with the default Config.RecordDir.
 func CheckBound(ctx context.Context, d Device) error {
 	r := recordOf(d.URI, d.Index)
 	if r.load(recordPath(recordDir, d.Index)); !r.Binding.Known() {

@@ -47,6 +47,7 @@ type Config struct {
 	Connections int           // default 4; 1 if the server does not allow several
 	Timeout     time.Duration // until an unanswered request is resent (default 12 s)
 	DeadTimeout time.Duration // how long requests wait when no connection is left (default 10 min)
+	RecordDir   string        // where Attach leaves the device's binding for Keep (default /run/cairn)
 	Log         *slog.Logger  // nil disables logging
 }
 
@@ -63,6 +64,7 @@ func (c *Config) defaults() error {
 	c.Connections = cmp.Or(c.Connections, 4)
 	c.Timeout = cmp.Or(c.Timeout, 12*time.Second)
 	c.DeadTimeout = cmp.Or(c.DeadTimeout, 10*time.Minute)
+	c.RecordDir = cmp.Or(c.RecordDir, recordDir)
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 	switch {
 	case c.Connections < 0 || c.Connections > maxConnections:
@@ -127,7 +129,9 @@ func Attach(ctx context.Context, cfg Config) (Device, error) {
 	}
 	cfg.Index = int(int32(native.Uint32(index)))
 	r := recordOf(cfg.URI, cfg.Index)
-	r.bind(cfg, x.Binding)
+	if err := r.bind(cfg, x.Binding); err != nil {
+		return Device{}, errors.Join(err, Detach(ctx, cfg.Index))
+	}
 	return Device{Index: cfg.Index, Path: path(cfg.Index), URI: cfg.URI, SizeBytes: x.Size}, nil
 }
 

@@ -30,7 +30,7 @@ func Keep(ctx context.Context, cfg Config) error {
 		return err
 	}
 	k := &keeper{cfg: cfg, f: f, suspect: true, record: recordOf(cfg.URI, cfg.Index)}
-	k.record.load(recordPath(recordDir, cfg.Index))
+	k.record.load(recordPath(cfg.RecordDir, cfg.Index))
 	news, ended := make(chan struct{}, 1), make(chan error, 1)
 	go func() { ended <- k.listen(ev, news) }()
 	err = errors.Join(k.run(ctx, news), ev.f.Close())
@@ -117,11 +117,13 @@ func (k *keeper) refresh(ctx context.Context) error {
 	cancel()
 	if err != nil { // the device may have been detached and attached again since the last check
 		k.record.Owner = recordOf(k.cfg.URI, k.cfg.Index).Owner
-		k.record.load(recordPath(recordDir, k.cfg.Index))
+		k.record.load(recordPath(k.cfg.RecordDir, k.cfg.Index))
 		return err
 	}
 	if x.Binding.Known() && x.Binding != k.record.Binding {
-		k.record.bind(k.cfg, x.Binding)
+		if err := k.record.bind(k.cfg, x.Binding); err != nil { // the device is in use, and this process knows its binding
+			k.cfg.Log.Warn("cannot update a device's record", "err", err)
+		}
 	}
 	if k.suspect {
 		if err := k.offer(ctx); err != nil {

@@ -72,6 +72,11 @@ func TestLongKernelClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	uri := "nbd://10.0.2.2:" + port + "/v"
+	r.sh("mkdir -p /run/cairn/nbd0.json/obstacle")
+	if out := r.sh("! cairn device attach " + uri + " 2>&1"); !strings.Contains(out, "cannot record which volume") || r.sh("cairn device ls -o json") != "[]" {
+		t.Errorf("a device whose binding cannot be recorded must not stay attached: %s", out)
+	}
+	r.sh("rm -r /run/cairn/nbd0.json")
 	if dev := r.sh("cairn device attach --connections 4 " + uri); dev != "/dev/nbd0" {
 		t.Fatalf("attached as %q", dev)
 	}

@@ -45,7 +45,8 @@ func (s *Service) block(ctx context.Context, a *attachment) error {
 }
 
 func (s *Service) kernelConfig(a *attachment, index int) kernel.Config {
-	kc := kernel.Config{URI: nbd.UnixURI(a.g.volume, NBDSocket(s.cfg.Dir)), Index: index, Log: s.cfg.Log}
+	// In a container, the service's directory is the only one that the next process sees too.
+	kc := kernel.Config{URI: nbd.UnixURI(a.g.volume, NBDSocket(s.cfg.Dir)), Index: index, RecordDir: s.cfg.Dir, Log: s.cfg.Log}
 	if s.cfg.Node != "" {
 		kc.DeadTimeout = nodeDeadTimeout
 	}
