@@ -130,10 +130,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 		}
 	}
 	for _, v := range byID {
-		v.leased.Store(int64(sent + lease))
-		if v.extend(); v.awaitsRenewal() {
-			v.step(&volume.Lease{Asked: sent})
-		}
+		v.renewed(sent, lease)
 		if v.unlease(sent) {
 			g.wg.Go(func() { v.tellUnleased(lendWait) }) // a slow commit must not delay heartbeats
 		}
@@ -177,6 +174,14 @@ func (g *Gateway) takeWork(rep *pb.RenewReply) {
 	}
 	for _, name := range rep.Rekey {
 		g.resumeRekey(name)
+	}
+}
+
+// renewed applies a granted renewal. It also confirms earlier reads that are left without a lease.
+func (v *Volume) renewed(sent, lease time.Duration) {
+	v.leased.Store(int64(sent + lease))
+	if v.extend(); v.awaitsRenewal() {
+		v.step(&volume.Lease{Asked: sent})
 	}
 }
 
