@@ -53,7 +53,7 @@ func (e *Engine) beginAttach() {
 // stepAttach advances the attach as far as possible.
 func (e *Engine) stepAttach() {
 	a := e.attach
-	if a == nil || a.phase != attachSeal || e.metaBusy() {
+	if a.phase != attachSeal || e.metaBusy() {
 		return
 	}
 	if e.lossUnrecorded() {

@@ -71,7 +71,7 @@ func (e *Engine) stepCharges() {
 	if e.charges.call != nil || e.now < e.charges.after || e.state != Serving && e.state != Draining {
 		return
 	}
-	if e.mayReport() {
+	if (e.empties.on || e.empties.unwritten != nil) && e.mayReport() {
 		if empty, filled := e.takeFindings(); len(empty)+len(filled) > 0 {
 			e.sendCharges(&pb.ChargeChunks{Empty: empty, Filled: filled})
 			return

@@ -346,7 +346,8 @@ func (e *Engine) Step(now time.Duration, ev Event, out *Out) {
 	e.advance()
 }
 
-// advance runs after every event and starts whatever work has become possible.
+// advance runs after every event and starts whatever work has become possible. Its conditions save a
+// small write the calls.
 func (e *Engine) advance() {
 	if e.state == Ended {
 		return
@@ -356,10 +357,14 @@ func (e *Engine) advance() {
 		e.startRefresh()
 		return
 	}
-	e.stepAttach()
+	if e.attach != nil {
+		e.stepAttach()
+	}
 	e.releaseHeld()
-	e.stepWindow()
-	e.stepBacklog()
+	if e.window.queued > 0 || e.backlog.due {
+		e.stepWindow()
+		e.stepBacklog()
+	}
 	e.stepCharges()
 	e.startAllocate()
 	e.startFlush()
@@ -367,12 +372,16 @@ func (e *Engine) advance() {
 	e.stepJoins()
 	e.stepBackfills()
 	e.startChange()
-	e.stepFreeze()
+	if e.freeze != nil {
+		e.stepFreeze()
+	}
 	e.stepReclaim()
 	e.startRefresh()
 	e.startRelocations()
-	e.stepDetach()
-	e.stepHandOver()
+	if e.state == Draining {
+		e.stepDetach()
+		e.stepHandOver()
+	}
 	e.resumeCopies()
 }
 
@@ -575,7 +584,7 @@ func (e *Engine) detachCall() *MetaCall {
 
 // stepDetach completes the detach once nothing is in flight and everything is durable.
 func (e *Engine) stepDetach() {
-	if e.state != Draining || e.hand != nil || e.flush.running || e.openJobs > 0 || len(e.unfinished()) > 0 || e.flush.wanted || e.dirty() || e.member.call != nil || e.alloc.call != nil {
+	if e.hand != nil || e.flush.running || e.openJobs > 0 || len(e.unfinished()) > 0 || e.flush.wanted || e.dirty() || e.member.call != nil || e.alloc.call != nil {
 		return
 	}
 	if e.emptiesDelayDetach() || !e.finalVersionAnnounced() {

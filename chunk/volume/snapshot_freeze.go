@@ -74,9 +74,6 @@ func (e *Engine) beginFreeze(ev *Freeze) {
 // stepFreeze advances the freeze as far as possible.
 func (e *Engine) stepFreeze() {
 	c := e.freeze
-	if c == nil {
-		return
-	}
 	switch {
 	case e.state != Serving:
 		e.endFreeze(FreezeGivenUp, "the volume is "+e.state.String())

@@ -5,11 +5,7 @@
 
 package volume
 
-import (
-	"slices"
-
-	"github.com/cairnstore/cairn/proto/ids"
-)
+import "github.com/cairnstore/cairn/proto/ids"
 
 // lane is a kind of request with a window of its own. Reads and trims go on while writes wait for space,
 // and a preallocation is a short queue ahead of other writes.
@@ -40,9 +36,10 @@ var laneBytes = [lanes]int{WriteWindow, AllocateWindow, ZeroWindow, ReadWindow}
 type window struct {
 	// used is the cost of the reads that have started, and of the jobs that are in flight or in a space
 	// check. Only the encryption header, or one request alone, exceeds laneBytes.
-	used  [lanes]int
-	jobs  [laneRead][]*job
-	reads opQueue
+	used   [lanes]int
+	jobs   [laneRead][]*job
+	reads  opQueue
+	queued int // in jobs and reads together
 }
 
 func (w *window) fits(l lane, cost int) bool {
@@ -62,13 +59,17 @@ func (e *Engine) hasTurn(j *job) bool {
 		return true
 	}
 	j.queued, *queue = true, append(*queue, j)
+	e.window.queued++
 	return false
 }
 
 func (e *Engine) jobFits(j *job) bool {
-	return e.window.fits(j.lane, j.cost) && !slices.ContainsFunc(j.c.replicas, func(r *replica) bool {
-		return r.writing+j.cost > ReplicaWindow && r.writable()
-	})
+	for _, r := range j.c.replicas {
+		if r.writing+j.cost > ReplicaWindow && r.writable() {
+			return false
+		}
+	}
+	return e.window.fits(j.lane, j.cost)
 }
 
 // readCost returns about the size of a read's replies. Those without data have an entry for each block.
@@ -81,6 +82,7 @@ func (e *Engine) readHasTurn(op *Op) bool {
 	w, cost := &e.window, readCost(op)
 	if !op.Header && (w.reads.head != nil || !w.fits(laneRead, cost)) {
 		w.reads.push(op)
+		w.queued++
 		return false
 	}
 	op.cost = cost
@@ -95,12 +97,14 @@ func (e *Engine) stepWindow() {
 		for len(w.jobs[l]) > 0 && e.state != Ended && e.jobFits(w.jobs[l][0]) {
 			j := w.jobs[l][0]
 			w.jobs[l][0], w.jobs[l] = nil, w.jobs[l][1:]
+			w.queued--
 			e.issue(j)
 		}
 	}
 	for w.reads.head != nil && e.state != Ended && w.fits(laneRead, readCost(w.reads.head)) {
 		op := w.reads.pop()
 		op.cost = readCost(op)
+		w.queued--
 		w.used[laneRead] += op.cost
 		e.startPieces(op)
 	}
