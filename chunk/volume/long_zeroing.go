@@ -9,6 +9,7 @@ package volume
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -17,6 +18,8 @@ import (
 const (
 	partChunks  = 8 // of a zeroing or trim that writes no data
 	partsAtOnce = 4 // of all operations together; beyond it, each has one
+	// Other requests queue behind the parts at the stores, so there are half as many for this long after one.
+	yieldFor = time.Second
 )
 
 // zeros is the data of a preallocation's parts.
@@ -24,9 +27,10 @@ var zeros [maxPieceBlock * ids.BlockSize]byte
 
 // backlog holds the long operations, and the writes that wait for them.
 type backlog struct {
-	rests []*rest // oldest first; bounded by the operations in flight
-	parts int     // unfinished
-	due   bool    // a part has finished since the last step
+	rests      []*rest // oldest first; bounded by the operations in flight
+	parts      int     // unfinished
+	yieldUntil time.Duration
+	due        bool // a part has finished since the last step
 }
 
 // rest is the range of an operation that has not been started.
@@ -59,7 +63,10 @@ func (e *Engine) postpone(op *Op) bool {
 			return true
 		}
 		op.parts, op.failed, op.stored, op.exposed = 1, status.OK, false, false // as in startPieces
-	} else if len(b.rests) == 0 || op.Kind == OpRead || op.Kind == OpFlush || lastOverlap(b.rests, op.Off, op.Off+op.Len) == nil {
+	} else if len(b.rests) == 0 {
+		return false
+	} else if op.Kind == OpRead || op.Kind == OpFlush || lastOverlap(b.rests, op.Off, op.Off+op.Len) == nil {
+		b.yieldUntil = e.now + yieldFor
 		return false
 	}
 	r := &rest{op: op, off: op.Off, end: op.Off + op.Len}
@@ -103,9 +110,13 @@ func (e *Engine) proceed(r *rest, earlier []*rest) {
 		}
 		return
 	}
+	most := partsAtOnce
+	if e.now < e.backlog.yieldUntil {
+		most /= 2
+	}
 	for r.off < r.end && op.failed == status.OK {
 		stop := min(r.end, r.off-r.off%size+size)
-		if op.parts > 1 && e.backlog.parts >= partsAtOnce || r.waits(earlier, stop) {
+		if op.parts > 1 && e.backlog.parts >= most || r.waits(earlier, stop) {
 			return
 		}
 		off := r.off

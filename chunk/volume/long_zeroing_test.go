@@ -49,6 +49,22 @@ func TestPreallocationsLeaveRoomForOtherWrites(t *testing.T) {
 	}
 }
 
+func TestPreallocationYieldsToOtherRequests(t *testing.T) {
+	for others, want := range []int{4 << 20, 2 << 20} {
+		w := roomy(t)
+		w.holdBack(1, wire.Write)
+		w.do(&Op{Kind: OpZero, Allocate: true, Len: longest}, w.ok("preallocation"))
+		if w.deliverAll(); others > 0 {
+			w.read(0)
+		}
+		w.pending, w.kept = append(w.pending, w.kept...), nil
+		sent := w.holdBack(2, wire.Write)
+		if w.deliverAll(); *sent != want {
+			t.Errorf("beside %d requests, %d bytes are in flight", others, *sent)
+		}
+	}
+}
+
 func TestWriteIsNotOverwrittenByEarlierPreallocation(t *testing.T) {
 	w := roomy(t)
 	w.do(&Op{Kind: OpZero, Allocate: true, Len: sixParts}, w.ok("preallocation"))
