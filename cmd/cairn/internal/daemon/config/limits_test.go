@@ -34,7 +34,7 @@ func TestLoadingIsProportionalToTheFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "host.toml")
 	for name, c := range map[string]struct{ head, line, tail string }{
 		"keys":       {"", "k%x=1\n", ""},
-		"long names": {"[" + strings.Repeat(strings.Repeat("a", 50)+".", 5) + "a]\n", "k%x=1\n", ""},
+		"long names": {"[" + strings.Repeat(strings.Repeat("a", 48)+".", 5) + "a]\n", "k%x=1\n", ""},
 		"tables":     {"", "[[store]]\npath='%x'\n", ""},
 		"array":      {"meta=[", "'%x',", "]"},
 	} {
