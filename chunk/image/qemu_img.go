@@ -204,7 +204,7 @@ func (o *opener) qemuImgError(command string, exit int, stderr string, limits pr
 	case command == "check" && (exit == checkLeaks || exit == checkCannot):
 		return nil
 	case command == "check":
-		return fmt.Errorf("%w; run `qemu-img check %s` for details", o.damaged(errors.New(said)), name)
+		return fmt.Errorf("%w; run `qemu-img check %s` for details", o.damaged(errors.New(said)), ids.ShellWord(name))
 	}
 	return status.Errorf(status.Unsupported, "qemu-img cannot read %s (%s): export it from its source as a standalone qcow2 or raw image, and import that", name, said)
 }
