@@ -39,9 +39,14 @@ func TestImportTaskContinuesItsDownload(t *testing.T) {
 	var ranges []string
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
-		ranges = append(ranges, r.Header.Get("Range"))
+		if ranges = append(ranges, r.Header.Get("Range")); len(ranges) == 3 { // the first attempt's own retry
+			ranges[2] = "refused"
+			mu.Unlock()
+			w.WriteHeader(http.StatusServiceUnavailable)
+			return
+		}
 		file := truncated{bytes.NewReader(content), size}
-		if len(ranges) == 1 || len(ranges) == 3 { // the download, and the attempt's own retry
+		if len(ranges) == 1 {
 			file.end = 5 << 19
 		}
 		mu.Unlock()
@@ -51,7 +56,7 @@ func TestImportTaskContinuesItsDownload(t *testing.T) {
 
 	n.OK("image", "import", "base", web.URL, "--sha256", fmt.Sprintf("%x", sha256.Sum256(content)))
 	mu.Lock()
-	if got, want := strings.Join(ranges, ","), fmt.Sprintf(",bytes=%d-,bytes=%d-,bytes=%d-", size-512, 5<<19, 2<<20); got != want {
+	if got, want := strings.Join(ranges, ","), fmt.Sprintf(",bytes=%d-,refused,bytes=%d-", size-512, 2<<20); got != want {
 		t.Errorf("requests for %q, want %q", got, want)
 	}
 	mu.Unlock()
