@@ -65,3 +65,20 @@ func TestWrongPassphraseNamesBlanks(t *testing.T) {
 		}
 	}
 }
+
+// Release 1.2.0 removed line endings from the bytes of a file, and then half a character, before it decoded UTF-16.
+func TestPassphraseOfTrimmedUTF16Opens(t *testing.T) {
+	for file, set := range map[string]string{
+		"\xff\xfea\x00b\x00\n":       "ab", // a tool has appended one byte
+		"\xfe\xff\x00a\x00b\x01\x0d": "ab", // the last letter ends like a line
+	} {
+		k := newKey()
+		rec, err := newRecord(k, set)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := rec.open("repo", PassphraseIn([]byte(file))); got != k || err != nil {
+			t.Errorf("%q: %v", file, err)
+		}
+	}
+}
