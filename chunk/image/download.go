@@ -42,6 +42,8 @@ type download struct {
 	stream   bool // it belongs to a Stream, so another version must be a raw image of the same size
 	answered bool // the server has, at some time
 	failures int  // since the last new byte
+
+	announced int64 // the last size that the server has sent
 }
 
 // begin requests the image, and waits for its first bytes.
@@ -97,9 +99,9 @@ func (d *download) Read(p []byte) (int, error) {
 		switch {
 		case n > 0, err == nil: // the next read repeats an error
 			return n, nil
-		case err == io.EOF && d.at.Size < 0:
+		case err == io.EOF && d.at.Size < 0 && (d.at.Offset >= d.announced || !d.body.endsUnmarked()):
 			return 0, err
-		case err == io.EOF: // of a range that was sent without a length
+		case err == io.EOF: // of a range or a repetition that was sent without a length
 			err = transient{error: io.ErrUnexpectedEOF}
 		}
 		if err := d.pause(err); err != nil {
@@ -205,6 +207,9 @@ func (d *download) catchUp() error {
 		return ErrChanged(d.o.name)
 	}
 	d.at.Size, d.at.Version = d.body.ContentLength, versionOf(d.body)
+	if d.at.Size >= 0 {
+		d.announced = d.at.Size
+	}
 	return nil
 }
 

@@ -97,6 +97,10 @@ func TestDownloadSurvivesTransientFailures(t *testing.T) {
 		w.WriteHeader(http.StatusPartialContent)
 		_, _ = w.Write(streamed[cut : 2*cut]) // the client may have hung up
 	}
+	unmarkedHalf := func(w http.ResponseWriter, r *http.Request) { // only the end of the connection ends it
+		w.Header().Set("Transfer-Encoding", "identity")
+		unsized(streamed[:len(streamed)/2])(w, r)
+	}
 	type then = []http.HandlerFunc
 	for name, c := range map[string]struct {
 		answers  then
@@ -115,6 +119,7 @@ func TestDownloadSurvivesTransientFailures(t *testing.T) {
 		"short range":             {then{until(cut, file, reset), shortRange, file}, 3, streamed, status.OK},
 		"no version":              {then{until(cut, unversioned, reset), until(cut/2, unversioned, reset), unversioned}, 3, streamed, status.OK},
 		"no length":               {then{until(cut, unsized(streamed), reset), unsized(streamed)}, 2, streamed, status.OK},
+		"cut again, unmarked":     {then{until(cut, file, reset), unmarkedHalf, file}, 3, streamed, status.OK},
 		"another mirror":          {then{until(cut, file, reset), whole(streamed, `"2"`)}, 3, streamed, status.OK},
 		"changed after the cut":   {then{until(cut, file, reset), whole(changedLater, `"2"`)}, 3, changedLater, status.OK},
 		"changed before the cut":  {then{until(cut, file, reset), whole(changedEarlier, `"2"`)}, 3, nil, status.Conflict},
