@@ -11,6 +11,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
+	"github.com/cairnstore/cairn/nbd"
 )
 
 // volatileDevice is a volume that keeps only flushed data when it loses power.
@@ -25,6 +26,9 @@ func (d *volatileDevice) ReadAt(p []byte, off int64) (int, error) {
 }
 func (d *volatileDevice) WriteAt(p []byte, off int64) (int, error) {
 	return copy(d.cached[off:], p), nil
+}
+func (d *volatileDevice) BlockStatus(_, n uint64) ([]nbd.Extent, error) {
+	return []nbd.Extent{{Len: uint32(n)}}, nil
 }
 func (d *volatileDevice) Flush() error { copy(d.durable, d.cached); return nil }
 func (d *volatileDevice) Lost() uint64 { return d.lost }

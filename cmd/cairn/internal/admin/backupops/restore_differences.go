@@ -143,14 +143,18 @@ func (o *overwriter) WriteAt(p []byte, off int64) (int, error) {
 
 func (o *overwriter) zero(off, n uint64) error {
 	o.s.TaskRun.Heartbeat()
-	return o.dev.Device.(sparseDevice).WriteZeroes(off, n, 0)
+	return o.dev.Device.(zeroingDevice).WriteZeroes(off, n, 0)
 }
 
-// sparseDevice is the part of an NBD client that copier.Device lacks.
-type sparseDevice interface {
-	BlockStatus(off, n uint64) ([]nbd.Extent, error)
-	WriteZeroes(off, n uint64, flags uint16) error
-}
+// zeroingDevice and sparseDevice are the parts of an NBD client that copier.Device lacks.
+type (
+	zeroingDevice interface {
+		WriteZeroes(off, n uint64, flags uint16) error
+	}
+	sparseDevice interface {
+		BlockStatus(off, n uint64) ([]nbd.Extent, error)
+	}
+)
 
 // mappedTarget lets a restore find the holes of its target.
 type mappedTarget struct{ *copier.Target }

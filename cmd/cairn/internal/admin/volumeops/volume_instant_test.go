@@ -26,13 +26,13 @@ func TestDirectReadIsOfOneInstantOrFails(t *testing.T) {
 			return now
 		}
 		err := readUnwritten(t.Context(), dev, count, func(r Reader) error {
-			err := stream(t.Context(), io.Discard, r, int64(r.Size()), func(int64) {})
+			err := stream(t.Context(), io.Discard, r, HiddenProgress{})
 			if c.changed {
 				dev.blocks[1] = 2 * ImagePiece // the same bytes in another piece
 			}
 			return err
 		})
-		if !errors.Is(err, c.want) || c.passes > 0 && dev.reads.Load() != 4*c.passes {
+		if !errors.Is(err, c.want) || c.passes > 0 && dev.reads.Load() != 2*c.passes {
 			t.Errorf("%s: %v after %d reads", what, err, dev.reads.Load())
 		}
 	}
