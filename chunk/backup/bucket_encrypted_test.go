@@ -22,7 +22,7 @@ func given(text string) *Passphrase { return &Passphrase{Text: text} }
 
 // encrypt turns an empty bucket or an unencrypted repository into an encrypted repository.
 func encrypt(ctx context.Context, b Bucket, passphrase string) (*Repo, error) {
-	c, err := Convert(ctx, b, passphrase)
+	c, err := Convert(ctx, b, &Passphrase{Text: passphrase})
 	if err != nil {
 		return nil, err
 	}
@@ -251,7 +251,7 @@ func TestOpenChecksPassphrase(t *testing.T) {
 			t.Errorf("its record is a plain one's: %v", err)
 		}
 	}
-	if _, err := Convert(ctx, b, "second"); status.Of(err) != status.Corrupt {
+	if _, err := Convert(ctx, b, &Passphrase{Text: "second"}); status.Of(err) != status.Corrupt {
 		t.Errorf("encrypted again: %v", err)
 	}
 	copied := b.objects[copyName]
@@ -338,7 +338,7 @@ func testConversionKilledAtEveryStep(t *testing.T, format int) {
 		}
 		showsAll(t, r, shows)
 		if !r.Encrypted() && n%2 == 1 { // started with a passphrase that is then forgotten
-			if _, err := Convert(ctx, b, "forgotten"); err != nil {
+			if _, err := Convert(ctx, b, &Passphrase{Text: "forgotten"}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -31,13 +31,13 @@ type Conversion struct {
 
 // Convert prepares the encryption of a bucket. If the bucket is already encrypted, passphrase must
 // be its passphrase.
-func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, error) {
+func Convert(ctx context.Context, b Bucket, passphrase *Passphrase) (*Conversion, error) {
 	now, err := findRecord(ctx, b)
 	if was, _ := orHidden(ctx, b, now, err); was != nil && was.hidden != nil {
 		return nil, was.hidden
 	}
 	if err == nil && now.encrypted() {
-		k, err := now.open(b.String(), &Passphrase{Text: passphrase})
+		k, err := now.open(b.String(), passphrase)
 		return &Conversion{nil, newRepo(b, now, k), b, now}, err
 	}
 	if err == nil && now.LockSeconds > 0 {
@@ -60,7 +60,7 @@ func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, err
 		}
 	}
 	if nerr == nil {
-		k, nerr = next.open(b.String(), &Passphrase{Text: passphrase})
+		k, nerr = next.open(b.String(), passphrase)
 	}
 	if nerr == nil && next.Version != CurrentFormat {
 		nerr = status.NotFound // an earlier release has begun it
@@ -69,7 +69,7 @@ func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, err
 	case status.OK:
 	case status.NotFound, status.Permission, status.Corrupt: // no valid data uses another key yet
 		k = newKey()
-		if next, err = newRecord(k, passphrase); err != nil {
+		if next, err = newRecord(k, passphrase.Text); err != nil {
 			return nil, err
 		}
 		next.upgrade(CurrentFormat)

@@ -85,7 +85,7 @@ func TestOldBackupSurvivesWhileItsIndexIsAway(t *testing.T) {
 				mustKeepAll(t, r, "db@1")
 				mustKeepAll(t, r)
 				if !r.Encrypted() {
-					if _, err := Convert(t.Context(), r.b, "secret"); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--abandon") {
+					if _, err := Convert(t.Context(), r.b, &Passphrase{Text: "secret"}); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--abandon") {
 						t.Errorf("encryption: %v", err)
 					}
 				}

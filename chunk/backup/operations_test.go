@@ -287,7 +287,7 @@ func TestConversionAndTasksExcludeEachOther(t *testing.T) {
 	r := newRepoIn(t, b, "")
 	x := &Index{Volume: "db", ID: "1", SizeBytes: 512, Task: 7, Attempt: 1}
 	create := func() error { return r.Create(ctx, x, nil, Dirty{0: 1}, snapshot{0: 1}, func(int64) {}) }
-	c, err := Convert(ctx, b, "secret")
+	c, err := Convert(ctx, b, &Passphrase{Text: "secret"})
 	ok(t, errors.Join(err, r.Begin(ctx, x)))
 	_, sweepErr := r.Sweep(ctx, SweepOptions{})
 	for what, err := range map[string]error{"backup": create(), "sweep": sweepErr, "conversion": c.Run(ctx, func(int64) {})} {

@@ -82,3 +82,23 @@ func TestPassphraseOfTrimmedUTF16Opens(t *testing.T) {
 		}
 	}
 }
+
+// `repo encrypt` is repeated on an encrypted repository to finish an interrupted conversion.
+func TestConversionAcceptsAnEarlierFormOfThePassphrase(t *testing.T) {
+	b, err := OpenDir(t.TempDir(), true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	raw, rawErr := os.ReadFile("testdata/passphrases/undecoded.json")
+	saved, savedErr := os.ReadFile("testdata/passphrases/undecoded.txt")
+	rec, err := decodeRecord("undecoded", raw)
+	if err = cmp.Or(rawErr, savedErr, err); err == nil {
+		err = rec.put(t.Context(), b, formatName)
+	}
+	if err == nil {
+		_, err = Convert(t.Context(), b, PassphraseIn(saved))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}

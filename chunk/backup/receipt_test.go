@@ -87,7 +87,7 @@ func TestPacksProveALostBackup(t *testing.T) {
 	mustBeCorrupt(t, "the latest", err, "name it: db@1")
 	_, err = r.Sweep(ctx, SweepOptions{})
 	mustBeCorrupt(t, "sweep", err, "--abandon")
-	_, err = Convert(ctx, r.b, "secret")
+	_, err = Convert(ctx, r.b, &Passphrase{Text: "secret"})
 	mustBeCorrupt(t, "encryption", err, "--abandon")
 	if done, err := r.Abandon(ctx, ""); err != nil || done.Backups != 1 {
 		t.Errorf("%+v, %v", done, err)

@@ -15,12 +15,12 @@ import (
 // EncryptRepo creates an encrypted repository, converts an unencrypted one, or resumes an
 // interrupted conversion. No other process may write to the repository meanwhile. It does not
 // contact the cluster.
-func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string, force bool, o PassphraseOption) (*backup.Repo, error) {
+func (s BackupService) EncryptRepo(ctx context.Context, repo string, passphrase *backup.Passphrase, force bool, o PassphraseOption) (*backup.Repo, error) {
 	b, err := openBucket(repo, true)
 	if err != nil {
 		return nil, err
 	}
-	if refusal := o.CheckPassphrase(passphrase); refusal != nil {
+	if refusal := o.CheckPassphrase(passphrase.Text); refusal != nil {
 		if _, encrypted, err := backup.Inspect(ctx, b); !encrypted { // otherwise it is not a new one
 			return nil, cmp.Or(err, refusal)
 		}

@@ -22,7 +22,7 @@ func TestEncryptRepo(t *testing.T) {
 	s := &admin.Session{Who: "me", Say: t.Logf, Progress: func(string, int64) admin.Progress { return noProgress{} }}
 	var phrases [2]string
 	for i := range phrases {
-		r, err := Backups(s).EncryptRepo(ctx, place, "secret", false, PassphraseOption{AllowShortPassphrase: i == 0})
+		r, err := Backups(s).EncryptRepo(ctx, place, &backup.Passphrase{Text: "secret"}, false, PassphraseOption{AllowShortPassphrase: i == 0})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -36,7 +36,7 @@ func TestEncryptRepo(t *testing.T) {
 	if phrases[0] != phrases[1] {
 		t.Error("the second time it has another key")
 	}
-	if _, err := Backups(s).EncryptRepo(ctx, place, "wrong", false, PassphraseOption{}); status.Of(err) != status.Permission {
+	if _, err := Backups(s).EncryptRepo(ctx, place, &backup.Passphrase{Text: "wrong"}, false, PassphraseOption{}); status.Of(err) != status.Permission {
 		t.Errorf("another passphrase: %v", err)
 	}
 	if _, err := OpenRepo(ctx, place, true, &backup.Passphrase{Text: phrases[0]}); err != nil {
@@ -46,7 +46,7 @@ func TestEncryptRepo(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(photos, "photo.jpg"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Backups(s).EncryptRepo(ctx, photos, "secret", false, PassphraseOption{}); status.Of(err) != status.Exists {
+	if _, err := Backups(s).EncryptRepo(ctx, photos, &backup.Passphrase{Text: "secret"}, false, PassphraseOption{}); status.Of(err) != status.Exists {
 		t.Errorf("something else is there: %v", err)
 	}
 	if left, err := os.ReadDir(photos); err != nil || len(left) != 1 {

@@ -122,13 +122,12 @@ command again to resume, or add --cancel to keep the repository unencrypted.` + 
 			if err != nil {
 				return err
 			}
-			text := given.Text
-			if text == "" {
-				if text, err = prompt.AskNew(cmd.Context(), "passphrase for "+args[0]); err != nil {
+			if given.Text == "" {
+				if given.Text, err = prompt.AskNew(cmd.Context(), "passphrase for "+args[0]); err != nil {
 					return err
 				}
 			}
-			repo, err := backupops.Backups(c.Offline()).EncryptRepo(cmd.Context(), args[0], text, breakLock, o)
+			repo, err := backupops.Backups(c.Offline()).EncryptRepo(cmd.Context(), args[0], given, breakLock, o)
 			if err != nil {
 				return err
 			}
