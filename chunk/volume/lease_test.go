@@ -94,3 +94,19 @@ func TestRenewalConfirmsOnlyEarlierReads(t *testing.T) {
 		w.fail("the reads were answered %v", got)
 	}
 }
+
+// The last part that a renewal confirms makes the whole trim wait for one.
+func TestRenewalsConfirmLongTrim(t *testing.T) {
+	w := newWorld(t, 1)
+	w.lease, w.vol.SizeBytes = time.Nanosecond, 5<<30
+	w.serving()
+	w.now += time.Second
+	w.do(&Op{Kind: OpTrim, Len: 2 * partChunks * testChunk}, w.ok("trim"))
+	for w.e.AwaitsRenewal() {
+		w.now += time.Second
+		w.step(&Lease{Asked: w.now})
+	}
+	if !w.idle() {
+		w.fail("the trim was never answered")
+	}
+}

@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -68,14 +67,16 @@ func (e *Engine) startConfirm() {
 // renewed completes the waiting reads that were invoked before a granted renewal was sent. The leader has
 // found this epoch current since then, so they need no lease. A host whose fencing agent has stopped gets none.
 func (e *Engine) renewed(asked time.Duration) {
-	e.leaseHeld = slices.DeleteFunc(e.leaseHeld, func(op *Op) bool {
+	held := e.leaseHeld
+	e.leaseHeld = nil // completing a part may add its operation
+	for _, op := range held {
 		if e.state == Ended || op.at >= asked {
-			return false
+			e.leaseHeld = append(e.leaseHeld, op)
+		} else {
+			e.stats.Confirmed++
+			e.done(op, op.failed)
 		}
-		e.stats.Confirmed++
-		e.done(op, op.failed)
-		return true
-	})
+	}
 }
 
 // AwaitsRenewal reports whether reads are waiting that the members cannot confirm.
