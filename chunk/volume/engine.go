@@ -410,8 +410,9 @@ func (e *Engine) tick() {
 
 // submit admits one operation, or queues it until the volume is serving.
 func (e *Engine) submit(op *Op) {
-	op.answered, op.next = false, nil        // the caller may reuse an Op
-	if op.whole != nil && e.state != Ended { // a freeze has held it, and a drain waits for its operation
+	op.answered, op.next = false, nil // the caller may reuse an Op
+	// A drain waits for the parts that a freeze has held. They must not overtake what it has held before them.
+	if (op.whole != nil || op.passed && e.hand != nil) && e.state != Ended {
 		e.admit(op)
 		return
 	}

@@ -130,3 +130,16 @@ func TestPreallocationMeetsFreezeAndDetach(t *testing.T) {
 		t.Errorf("the preallocation: %v", got)
 	}
 }
+
+func TestCanceledHandoverKeepsHeldWriteBeforePreallocation(t *testing.T) {
+	w := roomy(t)
+	w.step(&Freeze{Volume: w.prepare(), Until: w.now + time.Hour})
+	w.put(0, 7)
+	w.do(&Op{Kind: OpZero, Allocate: true, Len: ids.BlockSize}, w.ok("preallocation"))
+	w.hold = func(c *MetaCall) bool { return c.HandOver != nil }
+	w.step(&HandOver{Host: "host-2"})
+	w.until("begun", func() bool { return w.e.openJobs > 0 })
+	w.step(&HandOver{})
+	w.until("written", w.idle)
+	w.must(0, 0)
+}
