@@ -132,6 +132,12 @@ func (g *gateways) anyHost(ctx context.Context, v *pb.Volume, r *pb.AttachVolume
 			return nil, cmp.Or(refused, err)
 		}
 		c, err := g.attach(ctx, h, r)
+		if status.Of(err) == status.Held && r.Client != "" { // a host that had not replied in time may have attached it
+			if now, verr := g.meta.Volume(ctx, g.volume); verr == nil && now.Client == g.client && now.Id == v.Id {
+				g.since = now.Epoch
+				c, err = g.failOver(ctx, h, now)
+			}
+		}
 		switch k := status.Of(err); {
 		case err == nil || ctx.Err() != nil:
 			return c, err

@@ -11,6 +11,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -179,5 +180,27 @@ func TestRequestsWaitForMove(t *testing.T) {
 	must(t, err)
 	if _, err := s.enter(t.Context(), "v", requested); status.Of(err) != status.Conflict {
 		t.Errorf("during a request: %v", err)
+	}
+}
+
+// A slow host completes the first attach after the service has given it up and turned to another.
+func TestFirstAttachContinuesAfterALateOne(t *testing.T) {
+	r := newRig(t, 2)
+	login, err := userops.OpenLogin(r.loginAs("operator", "operator"))
+	must(t, err)
+	meta := connect(login)
+	defer meta.Close()
+	must(t, r.CreateVolume(t.Context(), "v", 16<<20, 1))
+	before, err := meta.Volume(t.Context(), "v")
+	must(t, err)
+	request := &pb.AttachVolumeRequest{Volume: "v", Client: clientID("operator@machine", nil)}
+	_, err = metaclient.OnHost(t.Context(), meta, "host-1", pb.HostControlClient.AttachVolume, request)
+	must(t, err)
+
+	g := &gateways{meta: meta, volume: "v", client: request.Client, locator: &locator{}, tried: []string{"host-1"}}
+	c, err := g.anyHost(t.Context(), before, request)
+	must(t, err)
+	if must(t, c.Close()); *g.at.Load() != "host-2" {
+		t.Errorf("%s serves the volume", *g.at.Load())
 	}
 }
