@@ -51,11 +51,28 @@ func (d *driver) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolume
 	}
 	return &csi.NodePublishVolumeResponse{}, d.operate(ctx, s.volume, r, func(ctx context.Context, op *operation) error {
 		v, err := d.staged(ctx, op, s)
+		if err == nil && r.VolumeCapability.GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER {
+			err = op.claim(v, r.TargetPath)
+		}
 		if err != nil {
 			return err
 		}
 		return publish(v, s, r.TargetPath, readOnly || s.options.readOnly())
 	})
+}
+
+// claim makes target the only one of a volume that allows a single writer.
+func (op *operation) claim(v *pb.Device, target string) error {
+	if op.Target != "" && op.Target != target {
+		if at, err := mountAt(op.Target); err != nil {
+			return err
+		} else if at.of(v.Path) {
+			return gstatus.Errorf(codes.FailedPrecondition, "volume %d allows one writer, and is published at %s: delete the pod that uses it", op.volume, op.Target)
+		}
+	}
+	claimed := op.record
+	claimed.Target = target
+	return op.save(claimed)
 }
 
 // staged returns the device of a staged volume. kubelet does not stage a volume again whose device

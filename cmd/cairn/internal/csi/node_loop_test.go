@@ -257,6 +257,26 @@ func TestNodeMountsWithOptions(t *testing.T) {
 	}
 }
 
+func TestNodePublishesForASingleWriterOnlyOnce(t *testing.T) {
+	for _, kind := range []string{"ext4", "block"} {
+		t.Run(kind, func(t *testing.T) {
+			n := newLoopNode(t, kind)
+			first, second := n.target, n.target+"-2"
+			t.Cleanup(func() { n.must(errors.Join(unmount(first), unmount(second))) })
+			n.how.AccessMode.Mode = csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER
+			n.do("stage publish stage")
+			n.target = second
+			n.refuses("publish", codes.FailedPrecondition, first)
+			n.target = first
+			n.do("unpublish")
+			n.target = second
+			n.do("publish")
+			n.target, n.how.AccessMode.Mode = first, csi.VolumeCapability_AccessMode_SINGLE_NODE_MULTI_WRITER
+			n.do("publish")
+		})
+	}
+}
+
 func TestNodeGrowsXFS(t *testing.T) {
 	n := newLoopNode(t, "xfs")
 	n.do("stage unstage")

@@ -4,6 +4,7 @@
 package csi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -29,6 +30,8 @@ type record struct {
 	Staging string `json:"staging"` // the staging path
 	Staged  bool   `json:"staged"`  // a stage has succeeded, and no unstage has begun since
 	Pending bool   `json:"pending"` // a stage or an unstage has not finished, so the device may be unwanted
+	// Target is the path of the last publish for a single writer. It counts while the volume is mounted there.
+	Target string `json:"target,omitempty"`
 }
 
 // operation is the work that holds a volume's lock.
@@ -72,8 +75,9 @@ func (d *driver) lockVolume(volume uint64) (*operation, error) {
 	return op, nil
 }
 
-// save replaces the record with one write. Readers ignore the tail of a longer one.
+// save replaces the record with one write, and keeps its target unless r has one. Readers ignore the tail of a longer record.
 func (op *operation) save(r record) error {
+	r.Target = cmp.Or(r.Target, op.Target)
 	b, err := json.Marshal(r)
 	if err == nil {
 		_, err = op.lock.WriteAt(b, 0)
