@@ -124,10 +124,15 @@ func appendChunk(b []byte, flags, kind uint16, cookie uint64, length uint32) []b
 	return be.AppendUint32(b, length)
 }
 
-// AppendDataHead appends the header for n bytes of data that form a read's complete reply.
+// AppendDataHead appends the header for n bytes of data that complete a read's reply.
 func AppendDataHead(b []byte, cookie, off uint64, n uint32) []byte {
 	b = appendChunk(b, ChunkDone, TypeOffsetData, cookie, 8+n)
 	return be.AppendUint64(b, off)
+}
+
+// AppendPartHead is like AppendDataHead, but more of the reply follows.
+func AppendPartHead(b []byte, cookie, off uint64, n uint32) []byte {
+	return be.AppendUint64(appendChunk(b, 0, TypeOffsetData, cookie, 8+n), off)
 }
 
 // AppendError appends a structured error with a human-readable message.

@@ -14,24 +14,27 @@ import (
 func TestLateWrite(t *testing.T) {
 	for _, c := range []struct {
 		name, network        string
-		before, after, close bool // another connection is opened before or after the wait; the client leaves
+		before, after, close bool   // another connection is opened before or after the wait; the client leaves
+		otherWrites          uint64 // the other connection then writes at this offset, unless it is 0
 		lands                bool
 	}{
 		{name: "only connection", network: "unix", lands: true},
 		{name: "only connection over TCP", network: "tcp", lands: true},
 		{name: "one of two", network: "unix", before: true, lands: true},
-		{name: "one of two over TCP", network: "tcp", before: true},
+		{name: "one of two over TCP", network: "tcp", before: true, otherWrites: 1 << 20, lands: true},
+		{name: "overtaken over TCP", network: "tcp", before: true, otherWrites: 8192},
 		{name: "reconnected", network: "unix", after: true},
 		{name: "reconnected over TCP", network: "tcp", after: true},
 		{name: "closed", network: "unix", close: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			m := newMemory(1 << 20)
+			m := newMemory(2 << 20)
 			s := serve(t, server.Config{Exports: exports{"v": m}, MaxRequests: 1, Unread: time.Hour})
 			addr, others := map[string]string{"unix": s.sock, "tcp": s.tcp}[c.network], 0
+			var other net.Conn
 			another := func(wanted bool) {
 				if wanted {
-					rawTransmission(t, c.network, addr, "v")
+					other = rawTransmission(t, c.network, addr, "v")
 					others++
 				}
 			}
@@ -43,6 +46,10 @@ func TestLateWrite(t *testing.T) {
 			s.OutwaitUnread()
 			if another(c.after); c.close {
 				must(t, nc.Close())
+			}
+			if c.otherWrites > 0 {
+				mustWrite(t, other, append(nbd.AppendRequest(nil, nbd.Request{Type: nbd.CmdWrite, Off: c.otherWrites, Len: 1}), 1))
+				waitFor(t, "the other write", func() bool { return m.kept() == 2 })
 			}
 			m.letGo()
 			if c.lands {
@@ -56,29 +63,4 @@ func TestLateWrite(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestConnectionsOfAnExportShareOneOverdraft(t *testing.T) {
-	m, other := newMemory(nbd.MaxPayload), newMemory(nbd.MaxPayload)
-	s := serve(t, server.Config{Exports: exports{"v": m, "other": other}, MaxAllBytes: 1, Unread: time.Hour})
-	read := func(export string, n uint32) net.Conn {
-		nc := rawTransmission(t, "unix", s.sock, export)
-		mustWrite(t, nc, nbd.AppendRequest(nil, nbd.Request{Type: nbd.CmdRead, Len: n}))
-		return nc
-	}
-	m.hold()
-	first, second := read("v", nbd.MaxPayload), read("v", nbd.MaxPayload)
-	waitFor(t, "the overdraft to be used", func() bool { return m.kept() == 2 })
-	third := read("v", 1<<20)
-	waitFor(t, "the third request", func() bool { return m.kept()+s.Waiting() == 3 })
-	if m.kept() != 2 {
-		t.Fatal("each connection has a large request beyond the limit")
-	}
-	simple(t, read("other", 1<<20))
-	read("v", 4096)
-	waitFor(t, "a small request to pass", func() bool { return m.kept() == 3 })
-	must(t, first.Close())
-	must(t, second.Close())
-	m.letGo()
-	simple(t, third)
 }

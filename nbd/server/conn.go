@@ -38,24 +38,24 @@ type conn struct {
 
 	dropped bool // its export is gone, and keeps no counters; guarded by s.mu
 
-	far        bool                       // its listener is reachable beyond loopback
-	tcp        bool                       // connected over TCP
-	only       func(export string) Access // what its listener allows; if nil, Config.Allow decides
-	who        Identity
-	bindings   *Bindings                  // nil if the server keeps none for this connection
-	unbind     func(byClient, wrote bool) // ends its entry there; set in transmission
-	name       string
-	vol        volume.Target
-	access     Access // the client's access to vol; writes also need a writable volume
-	validator  nbd.Validator
-	out        *socket.Outbox
-	freezes    uint64        // s.freezes at accept, before the client could send a request
-	readAt     time.Duration // when the last read returned
-	waitedAt   time.Duration // when the last wait for the budget ended
-	late       bool          // its socket was left unread for too long, and has not been empty since
-	rivals     atomic.Int64  // the other connections that its export has had since it was opened
-	rivalsSeen int64         // rivals when it stopped reading
-	overdraft  *atomic.Int64 // of its export; ≤ overdraftBytes; set with open
+	far       bool                       // its listener is reachable beyond loopback
+	tcp       bool                       // connected over TCP
+	only      func(export string) Access // what its listener allows; if nil, Config.Allow decides
+	who       Identity
+	bindings  *Bindings                  // nil if the server keeps none for this connection
+	unbind    func(byClient, wrote bool) // ends its entry there; set in transmission
+	name      string
+	vol       volume.Target
+	access    Access // the client's access to vol; writes also need a writable volume
+	validator nbd.Validator
+	out       *socket.Outbox
+	freezes   uint64        // s.freezes at accept, before the client could send a request
+	readAt    time.Duration // when the last read returned
+	waitedAt  time.Duration // when the last wait for the budget ended
+	late      bool          // its socket was left unread for too long, and has not been empty since
+
+	siblings     *siblings // set with open
+	siblingsSeen int64     // siblings.opened when it stopped reading
 
 	buf      []byte // receive buffer; buf[r:w] is not yet decoded
 	r, w     int
@@ -63,18 +63,17 @@ type conn struct {
 	ops      []*volume.Op // scratch: the batch's operations
 	answered []*request   // decoded and answered without the volume
 
-	mu        sync.Mutex // guards the fields below
-	changed   sync.Cond  // L is mu; signaled on each release or completion
-	inFlight  map[*volume.Op]*request
-	requests  int           // read, and reply not yet sent; ≤ MaxRequests
-	bytes     int           // their data: ≤ MaxBytes
-	overdrawn int64         // its part of overdraft, until bytes is 0
-	stats     *nbd.Stats    // nil during the handshake
-	active    time.Duration // server time of the last submit or completion; 0 if none
-	leaving   leave
-	over      bool // bytes has been subtracted from the server's total
-	waiting   bool // the reader is waiting for budget
-	stalled   bool // and has waited longer than Config.Unread
+	mu       sync.Mutex // guards the fields below
+	changed  sync.Cond  // L is mu; signaled on each release or completion
+	inFlight map[*volume.Op]*request
+	requests int           // read, and reply not yet sent; ≤ MaxRequests
+	bytes    int           // their data: ≤ MaxBytes
+	stats    *nbd.Stats    // nil during the handshake
+	active   time.Duration // server time of the last submit or completion; 0 if none
+	leaving  leave
+	over     bool // bytes has been subtracted from the server's total
+	waiting  bool // the reader is waiting for budget
+	stalled  bool // and has waited longer than Config.Unread
 }
 
 // leave is how the server ends a connection.
@@ -346,6 +345,7 @@ func (c *conn) serve() error {
 	err := c.transmit()
 	c.abandoned.Store(!errors.Is(err, errBye))
 	c.finished.Store(true)
+	c.setLate(false)
 	c.mu.Lock()
 	for len(c.inFlight) > 0 {
 		c.changed.Wait()

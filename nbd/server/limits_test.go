@@ -22,7 +22,6 @@ func TestConnectionLimitReservesLocalShare(t *testing.T) {
 // The total memory of all connections is limited too. Beyond the limit each still gets one request,
 // and an ended connection's share is released.
 func TestTotalMemoryLimit(t *testing.T) {
-	const piece = 1 << 20
 	m := newMemory(8 << 20)
 	s := serve(t, server.Config{Exports: exports{"v": m}, MaxAllBytes: 4 * piece, Unread: time.Hour})
 	ask := func(requests int) net.Conn {

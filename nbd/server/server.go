@@ -51,11 +51,11 @@ type Config struct {
 
 	MaxRequests int           // requests in flight per connection (default 1024)
 	MaxBytes    int           // their data (default 64 MiB, at least nbd.MaxPayload)
-	MaxAllBytes int           // data of all connections (default 2 GiB); beyond it, one data request each
+	MaxAllBytes int           // data of all connections (default 2 GiB); beyond it, 256 KiB each
 	Handshake   time.Duration // timeout for the whole handshake (default 10 s)
 	// Unread is how long requests may stay unread in a socket before the client may have sent them
 	// again. They are then discarded with the connection, unless they only wait for the budget
-	// and nothing suggests that (budget.go). The default is 4 s, a third of the 12 s after which a device of nbd/kernel
+	// and nothing suggests that (late_requests.go). The default is 4 s, a third of the 12 s after which a device of nbd/kernel
 	// resends a request on another connection. Other clients wait longer.
 	Unread time.Duration
 	Linger time.Duration // how long Using waits for an idle client to disconnect (default 3 s)
@@ -272,10 +272,6 @@ func (s *Server) ended(c *conn) {
 	c.over = true
 	c.mu.Unlock()
 	s.held.Add(-int64(left))
-	if c.overdrawn > 0 {
-		c.overdraft.Add(-c.overdrawn)
-		s.wakeReaders(c.name)
-	}
 	s.mu.Lock()
 	delete(s.conns, c)
 	if c.open {

@@ -38,6 +38,7 @@ type request struct {
 	failed  status.Kind // guarded by c.mu
 	c       *conn
 	req     nbd.Request
+	series  *series       // of which it is a piece; usually nil
 	buf     *nbd.Buffer   // data of a read or write
 	asked   bool          // its operation was prepared for the volume
 	held    int           // bytes of the connection's budget
@@ -106,15 +107,15 @@ func (c *conn) take(req nbd.Request) error {
 	if req.Type == nbd.CmdWrite || kind == status.OK {
 		held = cost(req)
 	}
-	refusing, err := c.reserve(held)
-	if err != nil {
+	switch g, err := c.reserve(held); {
+	case err != nil:
 		return err
-	}
-	if refusing {
+	case g == grantPieces:
+		return c.takeInPieces(req, kind)
+	case g == grantRefuse:
 		kind = status.Shutdown
 	}
-	r := requests.Get().(*request) // zeroed
-	r.c, r.req, r.held, r.at = c, req, held, c.readAt
+	r := c.newRequest(req, held)
 	if req.Type == nbd.CmdWrite {
 		if err := c.payload(r, kind == status.OK); err != nil {
 			c.release(r)
@@ -133,6 +134,12 @@ func (c *conn) take(req nbd.Request) error {
 		c.batch = append(c.batch, r)
 	}
 	return nil
+}
+
+func (c *conn) newRequest(req nbd.Request, held int) *request {
+	r := requests.Get().(*request) // zeroed
+	r.c, r.req, r.held, r.at = c, req, held, c.readAt
+	return r
 }
 
 // payload reads a write's data, or discards it. If the data has not fully arrived, the requests
@@ -205,6 +212,7 @@ func (c *conn) submit() error {
 	if c.mayBeGivenUp() {
 		return c.errUnread()
 	}
+	c.tellLateSiblings()
 	c.mu.Lock()
 	c.active = now
 	for _, r := range c.batch {
@@ -302,13 +310,16 @@ func (c *conn) Complete(ds []volume.Done) {
 			continue
 		}
 		delete(c.inFlight, d.Op)
-		r.failed = d.Status
-		r.answer(r.failed)
-		if r.failed != status.OK {
+		if r.failed = d.Status; r.failed != status.OK {
 			c.stats.Erred(r.failed, now)
 			c.s.failed.Add(1)
 		}
-		c.stats.Note(r.req.Type, r.req.Len, now-r.at, r.failed != status.OK)
+		if r.series != nil {
+			r.answerPiece()
+		} else {
+			r.answer(r.failed)
+			c.stats.Note(r.req.Type, r.req.Len, now-r.at, r.failed != status.OK)
+		}
 		c.out.Add(r.head[:r.headLen], r.data, r)
 	}
 	last, leaving := len(c.inFlight) == 0, c.leaving != staying
