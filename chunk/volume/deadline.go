@@ -80,7 +80,7 @@ func (e *Engine) lateness(r *replica, lastTick time.Duration) (late time.Duratio
 		return 0
 	}
 	grace := e.cfg.Stall / 2
-	late = e.lateCopy(r)
+	late = max(e.lateCopy(r), e.lateWindow(r))
 	excused := e.watchViews(r) || r.lastCopyReads > 0 && e.now-r.lastCopyAt < failedReadTakes
 	clientWaits, peersSlow := false, false
 	for _, p := range [...]pending{e.pendingWrite(r, lastTick), e.pendingFlush(r), e.pendingRead(r, lastTick)} {

@@ -5,7 +5,12 @@
 
 package volume
 
-import "github.com/cairnstore/cairn/proto/ids"
+import (
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/ids"
+)
 
 // lane is a kind of request with a window of its own. Reads and trims go on while writes wait for space,
 // and a preallocation is a short queue ahead of other writes.
@@ -25,8 +30,8 @@ const (
 	AllocateWindow = 4 << 20
 	ZeroWindow     = 1024 * ids.BlockSize
 	ReadWindow     = 64 << 20
-	// ReplicaWindow bounds the jobs that one replica has not answered. Only a joiner can reach it, because a
-	// job leaves its lane without that answer.
+	// ReplicaWindow bounds the jobs that one replica has not answered. Only a joiner or the target of a move
+	// can reach it, because a job leaves its lane without their answer.
 	ReplicaWindow = 48 << 20
 )
 
@@ -65,11 +70,24 @@ func (e *Engine) hasTurn(j *job) bool {
 
 func (e *Engine) jobFits(j *job) bool {
 	for _, r := range j.c.replicas {
-		if r.writing+j.cost > ReplicaWindow && r.writable() {
+		if !r.hasRoom(j) {
 			return false
 		}
 	}
 	return e.window.fits(j.lane, j.cost)
+}
+
+func (r *replica) hasRoom(j *job) bool { return r.writing+j.cost <= ReplicaWindow || !r.writable() }
+
+// lateWindow is lateness for a replica whose full window holds up a lane. One that is only somewhat slower than the
+// others gets reportWaitAfter for its window, so that it can catch up with a busy volume.
+func (e *Engine) lateWindow(r *replica) time.Duration {
+	for _, queue := range e.window.jobs {
+		if len(queue) > 0 && !r.hasRoom(queue[0]) && slices.Contains(queue[0].c.replicas, r) {
+			return e.oldestRequest(r) - max(reportWaitAfter, e.patience(r))
+		}
+	}
+	return 0
 }
 
 // readCost returns about the size of a read's replies. Those without data have an entry for each block.

@@ -79,7 +79,8 @@ func TestReadsBeyondTheWindowWaitAndEndWithTheEpoch(t *testing.T) {
 	}
 }
 
-func TestSlowJoinerMakesWritesWait(t *testing.T) {
+// floodedJoiner returns a world whose third store is joining, and has not answered a full window of writes.
+func floodedJoiner(t *testing.T) *world {
 	w := filled(t, 1, 1)
 	w.fall(2)
 	w.write(0, 2)
@@ -96,7 +97,28 @@ func TestSlowJoinerMakesWritesWait(t *testing.T) {
 	if w.flood(OpWrite, ReplicaWindow); sent != ReplicaWindow || w.e.replicas[2].required() {
 		t.Errorf("the joiner was sent %d bytes, and is required: %v", sent, w.e.replicas[2].required())
 	}
+	return w
+}
+
+func TestSlowJoinerMakesWritesWait(t *testing.T) {
+	w := floodedJoiner(t)
 	w.until("the join is given up", w.idle)
+}
+
+func TestJoinerThatTricklesIsGivenUp(t *testing.T) {
+	w := floodedJoiner(t)
+	jn := w.e.replicas[2].join
+	for began := w.now; w.e.replicas[2].join == jn; w.settleFor(w.e.cfg.Stall / 2) {
+		if w.now-began > 2*reportWaitAfter {
+			t.Fatalf("it has held up writes for %v", w.now-began)
+		}
+		keep := w.keep
+		w.keep = nil
+		w.kept[0]()
+		w.keep, w.kept = keep, w.kept[1:]
+		w.do(&Op{Kind: OpWrite, Len: testChunk, Data: bytes.Repeat([]byte{3}, testChunk)}, w.ok("write"))
+	}
+	w.until("the writes end", w.idle)
 }
 
 func TestOnlyAStoreThatRefusesCountsAsFull(t *testing.T) {
