@@ -31,6 +31,9 @@ func (s *Server) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	cmd.Who, cmd.Owner = access.Who(who, cmd.Who), access.Owner(who)
 	cmd.ForUser = audit.StatedUser(ctx)
 	keyring.NoteClaim(ctx, cmd.Who)
+	if cmd.GetOpenSession() != nil && access.EarlierRelease(ctx) {
+		s.noteStartingHost(cmd.Who)
+	}
 	if access.TenantOf(who) != "" {
 		access.AliasesOf(s.cfg.Keys.Trust()).Show(cmd)
 	}

@@ -127,6 +127,15 @@ type heartbeat struct {
 	at   time.Duration // CLOCK_BOOTTIME
 }
 
+// noteStartingHost counts a session that an earlier release opens for a host as its heartbeat. A host sends
+// none until it has a session.
+func (s *Server) noteStartingHost(name string) {
+	isHost := false
+	if s.fsm.read(func(kv state.KV) { isHost = state.HostByName(kv, name) != nil }) == nil && isHost {
+		s.earlierHost.Store(&heartbeat{name, linux.SinceBoot()})
+	}
+}
+
 // checkNoEarlierHost fails until a lease period after the last heartbeat of an earlier release.
 func (s *Server) checkNoEarlierHost(t *term, used uint32) error {
 	last := s.earlierHost.Load()

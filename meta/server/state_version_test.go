@@ -199,21 +199,31 @@ func TestStateVersionStaysWhileAnEarlyHostRuns(t *testing.T) {
 	tr.awaitServing()
 	logAsEarlyLeader(t, tr.nodes[0], &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "host-1"}}}})
 	earlier := metadata.NewIncomingContext(t.Context(), metadata.Pairs("user-agent", "grpc-go/1.70.0"))
-	for _, pace := range []*pb.PaceReport{nil, {}} { // release 1.2.0 sends one
+	renew := func(pace *pb.PaceReport) func() string {
+		return func() string {
+			rep, _ := tr.nodes[0].Renew(earlier, &pb.RenewRequest{Host: "host-1", Pace: pace})
+			return rep.Detail
+		}
+	}
+	starting := func() string {
+		res, _ := tr.nodes[0].Do(earlier, &pb.Command{Session: "s", Who: "host-1", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
+		return res.Detail
+	}
+	for i, call := range []func() string{renew(nil), renew(&pb.PaceReport{}), starting} { // release 1.2.0 sends a pace
 		tr.stop(0)
 		format = state.Format
 		tr.start(0)
 		s := tr.nodes[0]
 		until(t, func() string {
-			rep, _ := s.Renew(earlier, &pb.RenewRequest{Host: "host-1", Pace: pace})
+			refusal := call()
 			if used := s.node().FormatInUse; used >= state.MinFormat {
 				t.Fatalf("state version %d is in use", used)
 			}
-			if term := s.lastTerm(); term == nil || pace != nil && linux.SinceBoot() < term.Since()+s.cfg.Lease+s.cfg.Timeout {
+			if term := s.lastTerm(); term == nil || i > 0 && linux.SinceBoot() < term.Since()+s.cfg.Lease+s.cfg.Timeout {
 				return "the leader still waits for heartbeats"
 			}
-			if !strings.Contains(rep.Detail, "host host-1 still runs an earlier release") {
-				return rep.Detail
+			if !strings.Contains(refusal, "host host-1 still runs an earlier release") {
+				return "the answer is: " + refusal
 			}
 			return ""
 		})
