@@ -6,10 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/status"
@@ -133,6 +135,41 @@ func TestUpgrade(t *testing.T) {
 			t.Errorf("%v and %v are left: %v", left, lists, err)
 		}
 	})
+}
+
+// failsAfter is a Bucket whose disk is full, or whose machine is off, after a number of writes.
+type failsAfter struct {
+	Bucket
+	writes *int
+}
+
+func (f failsAfter) Put(ctx context.Context, name string, data []byte) error {
+	if *f.writes--; *f.writes < 0 {
+		return &fs.PathError{Op: "write", Path: name, Err: syscall.ENOSPC}
+	}
+	return f.Bucket.Put(ctx, name, data)
+}
+
+func TestUpgradeThatStopsAtEachWrite(t *testing.T) {
+	for writes := range 3 {
+		t.Run(fmt.Sprint(writes), func(t *testing.T) {
+			forAllFixtures(t, func(t *testing.T, b *Dir, open func() *Repo) {
+				left, r := writes, open()
+				if s, encrypted := r.b.(*encryptedBucket); encrypted {
+					r.b = newEncryptedBucket(failsAfter{b, &left}, s.key)
+				} else {
+					r.b = failsAfter{b, &left}
+				}
+				if err := r.Upgrade(t.Context()); (left < 0) != (err != nil) || left < 0 && writes == 2 {
+					t.Fatalf("%d writes are left: %v", left, err)
+				}
+				ok(t, open().Upgrade(t.Context())) // open verifies every backup
+				if format := open().Format(); format != CurrentFormat {
+					t.Errorf("the format is %d", format)
+				}
+			})
+		})
+	}
 }
 
 // An index keeps the number of metadata restores under the same key, and an older one has none.

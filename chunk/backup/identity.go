@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
+	"fmt"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -177,7 +178,7 @@ func (r *Repo) Upgrade(ctx context.Context) error {
 			err = rec.put(ctx, r.raw(), formatName)
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("cannot upgrade the repository, which needs a few KiB of free space; it is unchanged or can be upgraded again: %w", err)
 		}
 	}
 	r.rec = *rec

@@ -220,3 +220,19 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 		f.checkContents()
 	})
 }
+
+// A cluster that was upgraded by hand has skipped the check of `cairn upgrade`.
+func TestFinishNamesRepositoriesOfAnOldFormat(t *testing.T) {
+	f := unpackFixture(t, release.Latest)
+	f.Start("meta-1")
+	f.Start("host-1")
+	f.Must(os.CopyFS(f.path("early"), os.DirFS("../../../../chunk/backup/testdata/format3")))
+	var res testkit.Result
+	for _, args := range [][]string{{"repo", "add", "early", f.path("early"), "--hosts", "all", "--no-encrypt"}, {"upgrade", "finish", "--force"}} {
+		testkit.Until(t, args[0], func() bool {
+			res = testkit.Run(t, testkit.Binary(t), append(args, "--meta", fixtureMeta)...)
+			return res.Status == testkit.ExitOK
+		})
+	}
+	testkit.WantText(t, res, "old format (early)")
+}

@@ -12,12 +12,15 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
-// No volume is attached after the upgrade. The stores of the second release do not know the offsets of their chunks.
+// No volume is attached after the upgrade. The stores of the first two releases do not know the offsets of their chunks.
 func TestRescueAfterUpgrade(t *testing.T) {
-	for _, r := range release.All[1:] {
+	for _, r := range release.All {
 		t.Run(r.Commit, func(t *testing.T) {
 			f := unpackFixture(t, r)
-			rescue := []string{"store", "rescue", "--store", f.path("host/store-1"), "--key", f.path("volume.key")}
+			rescue := []string{"store", "rescue", "--store", f.path("host/store-1")}
+			if r != release.First {
+				rescue = append(rescue, "--key", f.path("volume.key"))
+			}
 			if r != release.Latest { // only that release has written records
 				testkit.WantText(t, testkit.Run(t, testkit.Binary(t), rescue...), "no record")
 				f.Start("meta-1")
@@ -27,10 +30,12 @@ func TestRescueAfterUpgrade(t *testing.T) {
 				f.Stop("host-1", syscall.SIGTERM)
 				f.Stop("meta-1", syscall.SIGTERM)
 			}
-			if res := testkit.Run(t, testkit.Binary(t), append(rescue, "secret-clone", "-")...); res.Status == testkit.ExitOK || res.Out != "" || !strings.Contains(res.Err, "--no-encrypt") {
+			if res := testkit.Run(t, testkit.Binary(t), append(rescue, "secret-clone", "-")...); r != release.First &&
+				(res.Status == testkit.ExitOK || res.Out != "" || !strings.Contains(res.Err, "--no-encrypt")) {
 				t.Errorf("without --no-encrypt: status %d, %d bytes, %s", res.Status, len(res.Out), res.Err)
 			}
-			for v, flags := range map[string][]string{"plain": nil, "secret": {"--no-encrypt"}} {
+			for _, v := range f.volumes() {
+				flags := map[string][]string{"secret": {"--no-encrypt"}}[v]
 				for name, want := range map[string][2]int{v: {3, 2}, v + "@first": {1, 2}, v + "-clone": {1, 4}} {
 					image := filepath.Join(t.TempDir(), "image")
 					testkit.Tool(t, testkit.Binary(t), slices.Concat(rescue, flags, []string{name, image})...)
@@ -39,4 +44,14 @@ func TestRescueAfterUpgrade(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The third release wrote no records, but its stores know the offsets of their chunks.
+func TestRescueFromUntouchedDisks(t *testing.T) {
+	f, image := unpackFixture(t, release.All[2]), filepath.Join(t.TempDir(), "image")
+	res := testkit.Run(t, testkit.Binary(t), "store", "rescue", "--store", f.path("host/store-1"), "id:1", image)
+	if res.Status == testkit.ExitOK || !strings.Contains(res.Err, "has no record") {
+		t.Errorf("the image counts as certain: %+v", res)
+	}
+	testkit.Tool(t, "qemu-io", "-r", "-f", "raw", image, "-c", "read -P 3 0 8k", "-c", "read -P 2 64M 8k")
 }

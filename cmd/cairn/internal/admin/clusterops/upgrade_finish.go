@@ -80,6 +80,9 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 			s.Say("sweeps free no data from before the upgrade: if repository %s is complete and no earlier release writes to it, run `cairn repo sweep %[1]s --abandon` once", r.Name)
 		}
 	}
+	if err := u.checkRepositories(ctx); err != nil { // only `cairn upgrade` has checked them, if it was used
+		s.Say("warning: %v", err)
+	}
 	for _, d := range missing {
 		s.Say("declined %s: %s; to change that, %s", d.Name, d.What, d.Remedy)
 	}

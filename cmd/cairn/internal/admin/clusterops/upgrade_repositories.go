@@ -42,7 +42,7 @@ func (u *upgrader) checkRepositories(ctx context.Context) error {
 		return true
 	})
 	if len(old) > 0 {
-		return status.Errorf(status.Conflict, "this release makes no backups to repositories of an old format (%s): run `cairn repo upgrade NAME` for each, and then this command again",
+		return status.Errorf(status.Conflict, "this release makes no backups to repositories of an old format (%s): run `cairn repo upgrade NAME` for each first",
 			units.Some(old))
 	}
 	return nil
