@@ -15,10 +15,9 @@ import (
 
 // This file tests the chart without nodes: what it renders, and what an API server accepts.
 
-const (
-	chartSource   = "../../cmd/packaging/kubernetes/cairn-csi"
-	releasedChart = "978e5665:cmd/cairn/internal/csi/deploy/cairn-csi"
-)
+const chartSource = "../../cmd/packaging/kubernetes/cairn-csi"
+
+var releasedChart = release.Latest.Commit + ":cmd/packaging/kubernetes/cairn-csi"
 
 // chartCases has arguments of Helm, and what the manifests then contain and lack.
 var chartCases = []struct {
@@ -232,21 +231,14 @@ func TestLongChartInstallAndUpgrade(t *testing.T) {
 	r.run("git", "-C", "../..", "archive", "--prefix=released/", "-o", r.path("released.tgz"), releasedChart)
 	for _, apply := range []string{"--server-side=false", "--server-side=true"} { // as Helm 3 and Helm 4 do
 		r.run(helm("install", "cairn-csi", r.path("released.tgz"), apply, "--set", "image=registry.example/cairn,storageClass.parameters.replicas=2")...)
-		for _, reuse := range []string{"--reuse-values", "--reuse-values=false"} {
-			r.run(helm("upgrade", "cairn-csi", chart, reuse)...)
-			expect("after an upgrade", "ds,sc,volumesnapshotclass", "cairn-csi-node cairn cairn")
+		for _, step := range [][]string{
+			{"upgrade", "cairn-csi", chart, "--reuse-values"},
+			{"upgrade", "cairn-csi", chart, "--reset-then-reuse-values", "--set", "image=registry.example/cairn:2"},
+			{"rollback", "cairn-csi", "1"},
+		} {
+			r.run(helm(step...)...)
+			expect("after the "+step[0], "ds,sc,volumesnapshotclass", "cairn-csi-device cairn-csi-node cairn cairn")
 		}
-		r.run(helm("upgrade", "cairn-csi", chart, "--reset-then-reuse-values", "--set", "device.enabled=true,image=registry.example/cairn:2")...)
-		expect("with device.enabled", "ds", "cairn-csi-device cairn-csi-node")
-		r.run(helm("rollback", "cairn-csi", "1")...)
-		expect("after a rollback", "ds", "cairn-csi-node")
 		r.run(helm("uninstall", "cairn-csi")...)
 	}
-	r.run("git", "-C", "../..", "archive", "--prefix=released/", "-o", r.path("released.tgz"), release.Latest.Commit+":cmd/packaging/kubernetes/cairn-csi")
-	r.run(helm("install", "cairn-csi", r.path("released.tgz"), "--set", "image=registry.example/cairn")...)
-	for _, step := range [][]string{{"upgrade", "cairn-csi", chart, "--reuse-values"}, {"rollback", "cairn-csi", "1"}} {
-		r.run(helm(step...)...)
-		expect("after the "+step[0], "ds", "cairn-csi-device cairn-csi-node")
-	}
-	r.run(helm("uninstall", "cairn-csi")...)
 }

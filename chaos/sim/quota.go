@@ -70,7 +70,7 @@ func (c *checker) replicasWithData(ch *pb.Chunk) (count int) {
 // chargesSettle waits until the accounting of a healthy cluster matches its stores.
 func (c *checker) chargesSettle() {
 	w := c.w
-	if !w.shape.quota || w.features(w.nodes[0]) == nil {
+	if !w.shape.quota {
 		return
 	}
 	wrong := func(ch *pb.Chunk) bool {

@@ -40,11 +40,8 @@ func (b *controller) removeOldest(keep int) {
 	}
 }
 
-// features returns the features that a host registers. In every eighth run, the first has none.
+// features returns the features that a host registers.
 func (w *world) features(n *node) []string {
-	if w.cfg.Seed%8 == 0 && n == w.nodes[0] {
-		return nil
-	}
 	if w.shape.fewLayers && n == w.nodes[0] {
 		return slices.DeleteFunc(slices.Clone(state.Features()), func(f string) bool { return f == state.FeatureManyLayers })
 	}

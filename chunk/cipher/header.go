@@ -27,9 +27,8 @@ import (
 //	version 1  block 0 has every key of the volume
 //	version 2  block 0 has only the newest key, and links lead to the others
 //
-// A header stays at version 1 while its keys fit, so that older releases can open it. Those
-// releases do not update the copy of the rows. The original is therefore authoritative, and every
-// writer brings the copy up to date.
+// Both are current: a header has version 1 while its keys fit. Headers of the second release lack a
+// current copy of the rows. The original is therefore authoritative, and every writer updates the copy.
 //
 // Crash consistency: blocks are written durably, one at a time, the original before its copy. Links
 // precede the key that needs them, a key precedes the row that names it, and a row precedes the

@@ -486,7 +486,7 @@ func (e *Engine) viewReply(i ids.ChunkIndex, o *origin, s *source, gen uint64, v
 		return
 	}
 	switch {
-	case k == status.OK && rep.Count64 != 0 && (s.gen != gen || s.generation != rep.Count64): // older store versions report no generation
+	case k == status.OK && (s.gen != gen || s.generation != rep.Count64):
 		e.attest(&attestation{by: s.r, gen: gen, incarnation: s.incarnation, volume: o.volume,
 			generations: map[ids.ChunkID]uint64{q.Chunk: rep.Count64}, index: i, view: v})
 		return

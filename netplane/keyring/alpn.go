@@ -57,7 +57,7 @@ func (r *Ring) DialFor(ctx context.Context, c net.Conn, name, protocol string) (
 		return nil, errors.Join(dialError(c, name, err), c.Close())
 	}
 	if t.ConnectionState().NegotiatedProtocol != protocol {
-		return nil, errors.Join(status.Errorf(status.Unsupported, "%s does not serve volumes to other machines: it runs an older version of cairn", name), c.Close())
+		return nil, errors.Join(status.Errorf(status.Unsupported, "%s does not serve volumes to other machines: check the address", name), c.Close())
 	}
 	return t, nil
 }

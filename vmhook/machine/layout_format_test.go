@@ -26,7 +26,7 @@ func TestLayout4FixtureGivesTheSameMachine(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if want, err := os.ReadFile(file); err != nil || got != string(want) || rec.Version != s.recordVersion() {
+	if want, err := os.ReadFile(file); err != nil || got != string(want) || rec.Version != recordVersion {
 		t.Errorf("%s differs (%v):\n%s", file, err, got)
 	}
 }

@@ -198,7 +198,7 @@ func launch(ctx context.Context, spec Spec, program string, sandbox bool) (*Mach
 	if err != nil {
 		return nil, err
 	}
-	rec := record{Version: spec.recordVersion(), Spec: spec, Accel: spec.Accel, BootID: boot, Paused: spec.Paused, Incoming: spec.Incoming}
+	rec := record{Version: recordVersion, Spec: spec, Accel: spec.Accel, BootID: boot, Paused: spec.Paused, Incoming: spec.Incoming}
 	if err := prepareDir(f, &rec); err != nil {
 		return nil, err
 	}

@@ -24,15 +24,6 @@ import (
 // and layout version 4.
 const recordVersion = 2
 
-// recordVersion returns the oldest version that describes the machine, so that an older release of
-// cairn can adopt all the machines that it can serve.
-func (s *Spec) recordVersion() int {
-	if s.Layout.VhostQueues > 0 || s.Layout.fixed() {
-		return 2
-	}
-	return 1
-}
-
 // record is the content of DIR/NAME/machine.json, which a later host process needs to adopt a
 // running machine. It is first written before QEMU starts, with PID 0, because the host process may
 // die between the start and the second write. Find then locates the process by its unique -pidfile

@@ -55,7 +55,7 @@ export function HotChunks() {
   const all = k.data?.volumes ?? [];
   return (
     <Section title="Hot chunks" actions={<Age of={k} />}>
-      {k.data && <p class="quiet">{!k.data.known ? "Not available: the metadata leader runs an older version." : all.length ? "Each strip shows one volume from start to end. A stronger colour means more reads and writes; past activity counts half as much every ten minutes." : "No recent reads or writes."}</p>}
+      {k.data && <p class="quiet">{all.length ? "Each strip shows one volume from start to end. A stronger colour means more reads and writes; past activity counts half as much every ten minutes." : "No recent reads or writes."}</p>}
       {all.map((v) => (
         <HeatStrip name={<VolumeLink name={v.volume} />} v={v} most={hottest(all)} from={0} until={v.sizeBytes} />
       ))}

@@ -31,7 +31,7 @@ export function verdict(k: Known<Summary>, now: number): Verdict {
   if (worst("critical")) return { is: "bad", title: "Data or availability is at risk", text: `Act now on the ${count(worst("critical"), "critical problem")} below: data or availability has been lost, or will be after one more failure.` };
   if (s.unknown) return { is: "unknown", title: "Cluster health is unknown", text: "The metadata service is not responding." };
   if (s.hosts.silent) return { is: "unknown", title: "Part of the cluster is not responding", text: `Heartbeats arrive from ${count(s.hosts.silent, "host")} that did not report volume health.` };
-  if (healthy + degraded < all) return { is: "unknown", title: "Volume health is unknown", text: "The metadata leader runs an older version." };
+  if (healthy + degraded < all) return { is: "unknown", title: "Volume health is unknown", text: "Some volumes have not reported their health." };
   if (worst("warning")) return { is: "warning", title: "Your data is safe, but the cluster is degraded", text: "No data is lost and volumes are available. See the warnings below." };
   if (degraded) return { is: "warning", title: `${count(degraded, "volume")} degraded`, text: "All volumes are available, but some have fewer in-sync replicas than configured." };
   return { is: "good", title: "Your data is safe", text: all ? `All replicas of ${count(all, "volume")} are in sync.` : "No volumes yet." };
