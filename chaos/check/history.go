@@ -172,6 +172,9 @@ func (h *History) Save(name string) error {
 	return nil
 }
 
+// maxSavedOps is several hours of a busy load.
+const maxSavedOps = 100_000_000
+
 // LoadHistory reads a file written by Save, so that it can be checked again.
 func LoadHistory(name string) (*History, error) {
 	f, err := os.Open(name)
@@ -181,6 +184,9 @@ func LoadHistory(name string) (*History, error) {
 	defer f.Close()
 	h := NewHistory()
 	for dec := json.NewDecoder(text.Reader(f)); dec.More(); {
+		if len(h.ops) == maxSavedOps {
+			return nil, fmt.Errorf("%s has more than %d operations: save shorter runs", name, maxSavedOps)
+		}
 		var op Op
 		if err := dec.Decode(&op); err != nil {
 			return nil, fmt.Errorf("%s is not a saved history: %w", name, err)

@@ -21,6 +21,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/meta/server"
 	"github.com/cairnstore/cairn/meta/state"
@@ -71,7 +72,7 @@ func parsers(dir string) map[string]inputParser {
 		"join token": {errOf(keyring.ReadTicket), "cairn-join-2-", "CgAKAAoA", maxArgument},
 		"login":      {errOf(keyring.ReadOneTime), "ann.", "CgAKAAoA", maxArgument},
 
-		"SSH keys":    {func(s string) error { _, err := seed.ParseKeys([]byte(s)); return err }, "", "#\n", 1 << 20},
+		"SSH keys":    {func(s string) error { _, err := seed.ParseKeys([]byte(s)); return err }, "", "#\n", text.MaxFile},
 		"faults":      {errOf(fault.Parse), "", "keep 1 host\n", 1 << 20},
 		"scenario":    {func(s string) error { _, err := scenario.Parse("x", s); return err }, "", "check P1\n", 1 << 20},
 		"lifecycle":   {errOf(lifecycle.ParseScript), "cluster 3 3 1 1G\n", "\n", lifecycle.MaxScript},
