@@ -156,6 +156,7 @@ func withoutHeartbeat(cfg Config) *Gateway {
 	g.cache = imagecache.New(cfg.CacheDir, cfg.CacheSize, g.log)
 	g.loadViews()
 	g.survivors.bindings = cfg.Bindings
+	g.survivors.retries = cfg.Retries
 	g.survivors.load(cfg.Survivors, g.log)
 	g.wg.Go(g.tickLoop)
 	return g

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
@@ -45,6 +46,7 @@ func (g *Gateway) SaveBindings() {
 type survivors struct {
 	path, boot string
 	log        *slog.Logger
+	retries    *retry.Set      // may be nil
 	bindings   Bindings        // may be nil
 	inherited  map[string]bool // survivorFile.Lost of the previous process, if there was no reboot since
 	unreadable bool            // that file could not be read, so any volume may have a client
@@ -211,6 +213,7 @@ func (s *survivors) save() {
 		if err == nil {
 			err = linux.Replace(s.path, b)
 		}
+		s.retries.Note(retry.Work{Kind: noteUnsaved, Name: "the list of volumes with clients"}, err)
 		s.mu.Lock()
 		first := err != nil && !s.failed
 		s.failed = err != nil

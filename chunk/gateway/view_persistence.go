@@ -91,11 +91,13 @@ func (g *Gateway) forgetView(name string) bool {
 
 // saveViews is called with views.mu held. After a failure, the views are served regardless.
 func (g *Gateway) saveViews() {
-	if err := saveByView(g.cfg.Views, g.views.all); err != nil {
+	err := saveByView(g.cfg.Views, g.views.all)
+	if err != nil {
 		g.log.Warn("cannot save the list of attached snapshots; they will not be reattached after a restart", "err", err)
-	} else if err := saveByView(recoveriesPath(g.cfg.Views), g.views.recoveries); err != nil {
+	} else if err = saveByView(recoveriesPath(g.cfg.Views), g.views.recoveries); err != nil {
 		g.log.Warn("cannot save the recoveries of attached snapshots; after a restart, a client may not learn of one", "err", err)
 	}
+	g.cfg.Retries.Remember(retry.Work{Kind: noteUnsaved, Name: "the list of attached snapshots"}, err)
 }
 
 // loadViews reads the views that the previous process saved.

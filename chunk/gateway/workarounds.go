@@ -13,8 +13,9 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
-// Kinds of the gateway's notes in Config.Retries. Their name is the volume's.
+// Kinds of the gateway's notes in Config.Retries. Their name is the volume's, or says what is unsaved.
 const (
+	noteUnsaved  = "unsaved"
 	noteRepaired = "blocks-repaired"
 	noteForged   = "blocks-forged"
 	noteFlatten  = "flatten"

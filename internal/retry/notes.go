@@ -24,7 +24,8 @@ type note struct {
 // work while it keeps failing. Note does nothing to a nil Set.
 func (s *Set) Note(w Work, err error) { s.note(w, err, failingAfter, failingUntil) }
 
-// Remember lists a fault that was made good, such as a repair of data, for a day.
+// Remember lists a fault for a day, or until it is called without one. It suits a fault that was made good, such
+// as by a repair of data, and work that is seldom repeated.
 func (s *Set) Remember(w Work, what error) { s.note(w, what, 0, remembered) }
 
 func (s *Set) note(w Work, err error, after, until time.Duration) {

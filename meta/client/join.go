@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -144,19 +145,21 @@ func (c *Client) keepKey(ctx context.Context, both time.Duration) error {
 	return c.replaceKey(ctx, both)
 }
 
-// KeepKey rotates this client's key whenever it is old, until ctx ends. It also logs if the trust list
-// cannot be saved.
-func (c *Client) KeepKey(ctx context.Context, log *slog.Logger) {
+// KeepKey rotates this client's key whenever it is old, until ctx ends. It also saves the trust list if that
+// has failed before, and lists its failures in retries.
+func (c *Client) KeepKey(ctx context.Context, log *slog.Logger, retries *retry.Set) {
 	for wait := time.Minute; ; wait = keyLook { // wait first, to stay out of a cluster's startup
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
 			return
 		}
-		if err := c.cfg.Keys.Update(nil); err != nil {
+		err := c.cfg.Keys.Update(nil)
+		if retries.Remember(retry.Work{Kind: "trust-list"}, err); err != nil {
 			log.Warn("this machine's trust list is only in memory: free space on its disk, or repair it", "err", err)
 		}
-		if err := c.keepKey(ctx, bothKeys); err != nil && ctx.Err() == nil {
+		err = c.keepKey(ctx, bothKeys)
+		if retries.Remember(retry.Work{Kind: "machine-key"}, err); err != nil && ctx.Err() == nil {
 			log.Warn("cannot rotate this machine's key; keeping the old one for now", "err", err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/meta/leader"
 	"github.com/cairnstore/cairn/meta/state"
@@ -51,6 +52,7 @@ type Config struct {
 
 	Notifier pb.NotifierServer   // served at the API address; may be nil
 	Describe func(*pb.NodeReply) // adds to status replies, without blocking; may be nil
+	Retries  *retry.Set          // lists the faults that the node works around, for status replies; may be nil
 
 	Tiebreaker bool // lead only while the other nodes cannot reach each other (tiebreaker.go)
 

@@ -50,7 +50,7 @@ func (s *Server) keepTrust() {
 				err = cmp.Or(err, s.propose(do))
 			}
 		}
-		if err != nil {
+		if s.cfg.Retries.Note(noteKeyList, err); err != nil {
 			text = err.Error()
 		}
 		if text != "" && text != last && s.ctx.Err() == nil {

@@ -38,7 +38,8 @@ func (s *Server) scrubLog() {
 		case <-time.After(logCheckEvery):
 		case <-s.badLog:
 		}
-		if err := s.repairLog(); err != nil && s.ctx.Err() == nil {
+		err := s.repairLog()
+		if s.cfg.Retries.Remember(noteLogRepair, err); err != nil && s.ctx.Err() == nil {
 			s.log.Warn("cannot repair a corrupt entry of the metadata log", "err", err)
 		}
 	}
@@ -83,6 +84,7 @@ func (s *Server) cutLog(bad uint64) error {
 		return err
 	}
 	s.log.Warn("replaced a corrupt entry of the metadata log with a snapshot", "entry", bad)
+	s.cfg.Retries.Remember(noteRepaired, fmt.Errorf("entry %d of its log was corrupt", bad))
 	return catchCorruption("the metadata log", func() error { return s.logs.DeleteRange(first, bad) })
 }
 
@@ -122,5 +124,6 @@ func (s *Server) snapshotInstead(bad, last uint64) (err error) {
 		return err
 	}
 	s.log.Warn("an entry of the metadata log is corrupt: replacing it with a snapshot", "entry", bad)
+	s.cfg.Retries.Remember(noteRepaired, fmt.Errorf("entry %d of its log was corrupt", bad))
 	return snap.Persist(sink)
 }

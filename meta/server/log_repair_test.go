@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
+	"github.com/cairnstore/cairn/internal/retry"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -55,7 +58,7 @@ func TestLogRepairAtStartOnAllNodes(t *testing.T) {
 // A corrupt entry that is not yet applied stops the node for a resync.
 func TestLogRepairWhileRunning(t *testing.T) {
 	t.Parallel()
-	tr := newTrio(t, nil)
+	tr := newTrio(t, func(_ int, c *Config) { c.Retries = retry.NewSet(quiet()) })
 	ctx, c := tr.ctx(), tr.client()
 	hostUp(t, ctx, c, 1)
 	for i := range 12 {
@@ -82,6 +85,9 @@ func TestLogRepairWhileRunning(t *testing.T) {
 			}
 			return ""
 		})
+		if !slices.ContainsFunc(s.node().Retries, func(r *pb.Retry) bool { return r.Kind == noteRepaired.Kind }) {
+			t.Errorf("the repair is not reported: %v", s.node().Retries)
+		}
 		must(t, ctx, c, create(fmt.Sprintf("after-%d", i)))
 	}
 	tr.agree()

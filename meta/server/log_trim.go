@@ -29,7 +29,8 @@ func (s *Server) logOverfull() bool { return s.bolt.size.Load() > 2*s.logLimit.L
 func (s *Server) boundLog() {
 	for pause := s.cfg.tick; linux.Sleep(s.ctx, pause) == nil && s.Err() == nil; {
 		pause = s.cfg.tick
-		if err := catchCorruption("the metadata log", s.trimLog); err != nil && s.ctx.Err() == nil {
+		err := catchCorruption("the metadata log", s.trimLog)
+		if s.cfg.Retries.Note(noteLogTrim, err); err != nil && s.ctx.Err() == nil {
 			s.log.Warn("cannot trim the metadata log", "err", err)
 			pause *= trimRetry
 		}

@@ -62,8 +62,9 @@ func (s *Server) saveRecords() error {
 		return nil
 	}
 	err := s.updateRecord(r)
-	if err := s.saveMembers(); err != nil {
-		s.log.Warn("cannot save the list of metadata nodes", "err", err)
+	unsaved := s.saveMembers()
+	if s.cfg.Retries.Note(noteMembers, unsaved); unsaved != nil {
+		s.log.Warn("cannot save the list of metadata nodes", "err", unsaved)
 	}
 	return err
 }

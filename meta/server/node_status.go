@@ -58,7 +58,7 @@ func (s *Server) node() *pb.NodeReply {
 		rep.FormatInUse = used
 	}
 	rep.Version, rep.AuditTroubles = s.cfg.Version, s.cfg.Audit.Troubles()
-	rep.RunsAsRoot = s.cfg.RunsAsRoot
+	rep.RunsAsRoot, rep.Retries = s.cfg.RunsAsRoot, s.workarounds()
 	if s.cfg.Describe != nil {
 		s.cfg.Describe(rep)
 	}

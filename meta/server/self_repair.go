@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"syscall"
 
 	"github.com/cairnstore/cairn/proto/status"
@@ -83,6 +84,7 @@ func (s *Server) heal() error {
 		d.rec.Joined, d.rec.NeedIndex, d.rec.Lost = false, 0, true
 	}
 	s.log.Warn("this metadata node's data is corrupt or has diverged: wiping it to rebuild", "emptied", names)
+	s.cfg.Retries.Remember(noteRepaired, fmt.Errorf("its data was corrupt or had diverged, so it rebuilt %s", strings.Join(names, ", ")))
 	for _, n := range names {
 		if err := os.RemoveAll(d.file(n)); err != nil {
 			return fmt.Errorf("wiping %s: %w", d.file(n), err)

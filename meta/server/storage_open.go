@@ -215,6 +215,7 @@ func (s *Server) soundSnapshots(whole uint64) ([]*raft.SnapshotMeta, error) {
 			return nil, s.snaps.errUnreadable(m.ID, err)
 		}
 		s.log.Warn("removing a corrupt metadata snapshot", "snapshot", m.ID, "err", err)
+		s.cfg.Retries.Remember(noteRepaired, fmt.Errorf("snapshot %s was corrupt: %w", m.ID, err))
 		if err := os.RemoveAll(filepath.Join(s.snaps.dir, m.ID)); err != nil {
 			return nil, err
 		}

@@ -82,7 +82,8 @@ func (s *Server) keepFiles() {
 			}
 			continue
 		}
-		if err := s.preallocate(); err != nil {
+		err := s.preallocate()
+		if s.cfg.Retries.Note(notePreallocate, err); err != nil {
 			s.log.Warn("cannot preallocate space on the metadata disk", "err", err)
 		}
 		if err := s.saveRecords(); err != nil && !errors.Is(err, unix.ENOSPC) && !allowance.OutOfDescriptors(err) { // those may pass

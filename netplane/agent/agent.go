@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/netplane"
 	"github.com/cairnstore/cairn/netplane/bird"
 	"github.com/cairnstore/cairn/netplane/internal/kernel"
@@ -36,6 +37,7 @@ type Config struct {
 	Node        string
 	NamespaceFD int          // network namespace descriptor, still owned by the caller; 0: the process's namespace
 	Log         *slog.Logger // nil: no log
+	Retries     *retry.Set   // lists restarts of the routing daemon; may be nil
 }
 
 // Agent runs until it is closed. Its methods may be called concurrently.
@@ -72,7 +74,7 @@ func Start(cfg Config) (a *Agent, err error) {
 		return nil, err
 	}
 	if a.top.Protocol != topology.Static { // BIRD locks the namespace, so a second agent fails before it changes anything
-		if a.bird, err = bird.Start(bird.Config{Dir: cfg.Dir, Topology: a.top, Node: cfg.Node, NamespaceFD: cfg.NamespaceFD, Log: cfg.Log}); err != nil {
+		if a.bird, err = bird.Start(bird.Config{Dir: cfg.Dir, Topology: a.top, Node: cfg.Node, NamespaceFD: cfg.NamespaceFD, Log: cfg.Log, Retries: cfg.Retries}); err != nil {
 			return nil, err
 		}
 	}

@@ -47,6 +47,7 @@ type Config struct {
 	NamespaceFD int          // network namespace descriptor, still owned by the caller; 0: the process's namespace
 	Binary      string       // "": bird, from PATH or /usr/sbin
 	Log         *slog.Logger // nil: no log
+	Retries     *retry.Set   // lists restarts; may be nil
 }
 
 // Daemon keeps one BIRD process running until it is closed. Its methods may be called concurrently.
@@ -307,6 +308,7 @@ func (d *Daemon) note(why error) {
 	d.restarts++
 	d.mu.Unlock()
 	d.cfg.Log.Warn("restarting BIRD", "node", d.cfg.Node, "why", why)
+	d.cfg.Retries.Remember(retry.Work{Kind: "bird"}, why)
 }
 
 // kill kills the process and waits for it to exit.

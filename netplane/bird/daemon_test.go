@@ -17,6 +17,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/netplane/topology"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -66,7 +67,7 @@ func check(t *testing.T, err error) {
 func (p *testNamespace) start(dir string, top topology.Topology) (*Daemon, error) {
 	p.t.Helper()
 	needBIRD(p.t)
-	return Start(Config{Dir: dir, Topology: top, Node: "host-1", NamespaceFD: int(p.fd)})
+	return Start(Config{Dir: dir, Topology: top, Node: "host-1", NamespaceFD: int(p.fd), Retries: retry.NewSet(nil)})
 }
 
 // stale adds a route like one that a killed BIRD leaves.
@@ -174,6 +175,9 @@ func TestDaemonRestartsFailedBIRD(t *testing.T) {
 		})
 		if _, err := p.start(t.TempDir(), fabric(topology.BGP)); !errors.Is(err, status.Held) {
 			t.Errorf("a second one: %v", err)
+		}
+		if listed := d.cfg.Retries.Failures(); len(listed) != 1 {
+			t.Errorf("the restart is reported as %v", listed)
 		}
 	}
 }

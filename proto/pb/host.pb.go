@@ -4375,75 +4375,6 @@ func (x *FindHeaderReply) GetHeader() *Header {
 	return nil
 }
 
-// Retry is start-up work that has failed, and that the host is retrying.
-type Retry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // volume, snapshot, device or vms
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // empty: all of that kind
-	Why           string                 `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`   // the last error
-	SinceUnixNs   int64                  `protobuf:"varint,4,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Retry) Reset() {
-	*x = Retry{}
-	mi := &file_proto_pb_host_proto_msgTypes[51]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Retry) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Retry) ProtoMessage() {}
-
-func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[51]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Retry.ProtoReflect.Descriptor instead.
-func (*Retry) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
-}
-
-func (x *Retry) GetKind() string {
-	if x != nil {
-		return x.Kind
-	}
-	return ""
-}
-
-func (x *Retry) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *Retry) GetWhy() string {
-	if x != nil {
-		return x.Why
-	}
-	return ""
-}
-
-func (x *Retry) GetSinceUnixNs() int64 {
-	if x != nil {
-		return x.SinceUnixNs
-	}
-	return 0
-}
-
 // KeyTrouble is an encryption key that this host could not use at its last attempt.
 type KeyTrouble struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4456,7 +4387,7 @@ type KeyTrouble struct {
 
 func (x *KeyTrouble) Reset() {
 	*x = KeyTrouble{}
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4468,7 +4399,7 @@ func (x *KeyTrouble) String() string {
 func (*KeyTrouble) ProtoMessage() {}
 
 func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4481,7 +4412,7 @@ func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyTrouble.ProtoReflect.Descriptor instead.
 func (*KeyTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *KeyTrouble) GetName() string {
@@ -4516,7 +4447,7 @@ type BadCount struct {
 
 func (x *BadCount) Reset() {
 	*x = BadCount{}
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4528,7 +4459,7 @@ func (x *BadCount) String() string {
 func (*BadCount) ProtoMessage() {}
 
 func (x *BadCount) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4541,7 +4472,7 @@ func (x *BadCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BadCount.ProtoReflect.Descriptor instead.
 func (*BadCount) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *BadCount) GetStore() []byte {
@@ -4576,7 +4507,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4588,7 +4519,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4601,7 +4532,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CutRequest) GetVolume() string {
@@ -4645,7 +4576,7 @@ type CutReply struct {
 
 func (x *CutReply) Reset() {
 	*x = CutReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4657,7 +4588,7 @@ func (x *CutReply) String() string {
 func (*CutReply) ProtoMessage() {}
 
 func (x *CutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4670,7 +4601,7 @@ func (x *CutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutReply.ProtoReflect.Descriptor instead.
 func (*CutReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CutReply) GetStatus() uint32 {
@@ -4768,7 +4699,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4780,7 +4711,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4793,7 +4724,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DiffRequest) GetVolume() string {
@@ -4829,7 +4760,7 @@ type DiffReply struct {
 
 func (x *DiffReply) Reset() {
 	*x = DiffReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +4772,7 @@ func (x *DiffReply) String() string {
 func (*DiffReply) ProtoMessage() {}
 
 func (x *DiffReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +4785,7 @@ func (x *DiffReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffReply.ProtoReflect.Descriptor instead.
 func (*DiffReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DiffReply) GetStatus() uint32 {
@@ -4889,7 +4820,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4901,7 +4832,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4914,7 +4845,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Range) GetOffset() uint64 {
@@ -4949,7 +4880,7 @@ type LatencyBucket struct {
 
 func (x *LatencyBucket) Reset() {
 	*x = LatencyBucket{}
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4961,7 +4892,7 @@ func (x *LatencyBucket) String() string {
 func (*LatencyBucket) ProtoMessage() {}
 
 func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4974,7 +4905,7 @@ func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LatencyBucket.ProtoReflect.Descriptor instead.
 func (*LatencyBucket) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LatencyBucket) GetMaxUs() uint64 {
@@ -5009,7 +4940,7 @@ type OpStats struct {
 
 func (x *OpStats) Reset() {
 	*x = OpStats{}
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5021,7 +4952,7 @@ func (x *OpStats) String() string {
 func (*OpStats) ProtoMessage() {}
 
 func (x *OpStats) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5034,7 +4965,7 @@ func (x *OpStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpStats.ProtoReflect.Descriptor instead.
 func (*OpStats) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *OpStats) GetOp() string {
@@ -5122,7 +5053,7 @@ type VolumeStatsReply struct {
 
 func (x *VolumeStatsReply) Reset() {
 	*x = VolumeStatsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[61]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5134,7 +5065,7 @@ func (x *VolumeStatsReply) String() string {
 func (*VolumeStatsReply) ProtoMessage() {}
 
 func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[61]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5147,7 +5078,7 @@ func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatsReply.ProtoReflect.Descriptor instead.
 func (*VolumeStatsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *VolumeStatsReply) GetStatus() uint32 {
@@ -5213,7 +5144,7 @@ type SlowLeg struct {
 
 func (x *SlowLeg) Reset() {
 	*x = SlowLeg{}
-	mi := &file_proto_pb_host_proto_msgTypes[62]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5225,7 +5156,7 @@ func (x *SlowLeg) String() string {
 func (*SlowLeg) ProtoMessage() {}
 
 func (x *SlowLeg) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[62]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5238,7 +5169,7 @@ func (x *SlowLeg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowLeg.ProtoReflect.Descriptor instead.
 func (*SlowLeg) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SlowLeg) GetHost() string {
@@ -5297,7 +5228,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[63]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5309,7 +5240,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[63]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5322,7 +5253,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SlowRequest) GetOp() string {
@@ -5415,7 +5346,7 @@ type SlowRequestsReply struct {
 
 func (x *SlowRequestsReply) Reset() {
 	*x = SlowRequestsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[64]
+	mi := &file_proto_pb_host_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5427,7 +5358,7 @@ func (x *SlowRequestsReply) String() string {
 func (*SlowRequestsReply) ProtoMessage() {}
 
 func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[64]
+	mi := &file_proto_pb_host_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5440,7 +5371,7 @@ func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequestsReply.ProtoReflect.Descriptor instead.
 func (*SlowRequestsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SlowRequestsReply) GetStatus() uint32 {
@@ -5487,7 +5418,7 @@ type NetRequest struct {
 
 func (x *NetRequest) Reset() {
 	*x = NetRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[65]
+	mi := &file_proto_pb_host_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5499,7 +5430,7 @@ func (x *NetRequest) String() string {
 func (*NetRequest) ProtoMessage() {}
 
 func (x *NetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[65]
+	mi := &file_proto_pb_host_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5512,7 +5443,7 @@ func (x *NetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetRequest.ProtoReflect.Descriptor instead.
 func (*NetRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *NetRequest) GetAfter() uint64 {
@@ -5533,7 +5464,7 @@ type NetReply struct {
 
 func (x *NetReply) Reset() {
 	*x = NetReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[66]
+	mi := &file_proto_pb_host_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5545,7 +5476,7 @@ func (x *NetReply) String() string {
 func (*NetReply) ProtoMessage() {}
 
 func (x *NetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[66]
+	mi := &file_proto_pb_host_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5558,7 +5489,7 @@ func (x *NetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetReply.ProtoReflect.Descriptor instead.
 func (*NetReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *NetReply) GetStatus() uint32 {
@@ -5591,7 +5522,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[67]
+	mi := &file_proto_pb_host_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5603,7 +5534,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[67]
+	mi := &file_proto_pb_host_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5616,7 +5547,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RouteRequest) GetRoute() string {
@@ -5639,7 +5570,7 @@ type RekeyRequest struct {
 
 func (x *RekeyRequest) Reset() {
 	*x = RekeyRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[68]
+	mi := &file_proto_pb_host_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5651,7 +5582,7 @@ func (x *RekeyRequest) String() string {
 func (*RekeyRequest) ProtoMessage() {}
 
 func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[68]
+	mi := &file_proto_pb_host_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5664,7 +5595,7 @@ func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RekeyRequest.ProtoReflect.Descriptor instead.
 func (*RekeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RekeyRequest) GetVolume() string {
@@ -5708,7 +5639,7 @@ type ExecVMRequest struct {
 
 func (x *ExecVMRequest) Reset() {
 	*x = ExecVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[69]
+	mi := &file_proto_pb_host_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5720,7 +5651,7 @@ func (x *ExecVMRequest) String() string {
 func (*ExecVMRequest) ProtoMessage() {}
 
 func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[69]
+	mi := &file_proto_pb_host_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5733,7 +5664,7 @@ func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMRequest.ProtoReflect.Descriptor instead.
 func (*ExecVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExecVMRequest) GetVm() string {
@@ -5786,7 +5717,7 @@ type ExecVMReply struct {
 
 func (x *ExecVMReply) Reset() {
 	*x = ExecVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[70]
+	mi := &file_proto_pb_host_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5798,7 +5729,7 @@ func (x *ExecVMReply) String() string {
 func (*ExecVMReply) ProtoMessage() {}
 
 func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[70]
+	mi := &file_proto_pb_host_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5811,7 +5742,7 @@ func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMReply.ProtoReflect.Descriptor instead.
 func (*ExecVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ExecVMReply) GetStatus() uint32 {
@@ -5875,7 +5806,7 @@ type GuestFailure struct {
 
 func (x *GuestFailure) Reset() {
 	*x = GuestFailure{}
-	mi := &file_proto_pb_host_proto_msgTypes[71]
+	mi := &file_proto_pb_host_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5887,7 +5818,7 @@ func (x *GuestFailure) String() string {
 func (*GuestFailure) ProtoMessage() {}
 
 func (x *GuestFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[71]
+	mi := &file_proto_pb_host_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5900,7 +5831,7 @@ func (x *GuestFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestFailure.ProtoReflect.Descriptor instead.
 func (*GuestFailure) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GuestFailure) GetVm() string {
@@ -5941,7 +5872,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_proto_pb_host_proto_msgTypes[72]
+	mi := &file_proto_pb_host_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5953,7 +5884,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[72]
+	mi := &file_proto_pb_host_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5966,7 +5897,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LoadCounters) GetVm() string {
@@ -6036,7 +5967,7 @@ type InterfaceCounters struct {
 
 func (x *InterfaceCounters) Reset() {
 	*x = InterfaceCounters{}
-	mi := &file_proto_pb_host_proto_msgTypes[73]
+	mi := &file_proto_pb_host_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6048,7 +5979,7 @@ func (x *InterfaceCounters) String() string {
 func (*InterfaceCounters) ProtoMessage() {}
 
 func (x *InterfaceCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[73]
+	mi := &file_proto_pb_host_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6061,7 +5992,7 @@ func (x *InterfaceCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceCounters.ProtoReflect.Descriptor instead.
 func (*InterfaceCounters) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *InterfaceCounters) GetName() string {
@@ -6505,12 +6436,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x0fFindHeaderReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12(\n" +
-	"\x06header\x18\x03 \x01(\v2\x10.cairn.v1.HeaderR\x06header\"e\n" +
-	"\x05Retry\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03why\x18\x03 \x01(\tR\x03why\x12\"\n" +
-	"\rsince_unix_ns\x18\x04 \x01(\x03R\vsinceUnixNs\"V\n" +
+	"\x06header\x18\x03 \x01(\v2\x10.cairn.v1.HeaderR\x06header\"V\n" +
 	"\n" +
 	"KeyTrouble\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -6812,7 +6738,7 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_host_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_proto_pb_host_proto_goTypes = []any{
 	(AttachmentStatus_Phase)(0),     // 0: cairn.v1.AttachmentStatus.Phase
 	(*FormatStoreRequest)(nil),      // 1: cairn.v1.FormatStoreRequest
@@ -6866,38 +6792,38 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*ChunkSurvey)(nil),             // 49: cairn.v1.ChunkSurvey
 	(*LayerSurvey)(nil),             // 50: cairn.v1.LayerSurvey
 	(*FindHeaderReply)(nil),         // 51: cairn.v1.FindHeaderReply
-	(*Retry)(nil),                   // 52: cairn.v1.Retry
-	(*KeyTrouble)(nil),              // 53: cairn.v1.KeyTrouble
-	(*BadCount)(nil),                // 54: cairn.v1.BadCount
-	(*CutRequest)(nil),              // 55: cairn.v1.CutRequest
-	(*CutReply)(nil),                // 56: cairn.v1.CutReply
-	(*DiffRequest)(nil),             // 57: cairn.v1.DiffRequest
-	(*DiffReply)(nil),               // 58: cairn.v1.DiffReply
-	(*Range)(nil),                   // 59: cairn.v1.Range
-	(*LatencyBucket)(nil),           // 60: cairn.v1.LatencyBucket
-	(*OpStats)(nil),                 // 61: cairn.v1.OpStats
-	(*VolumeStatsReply)(nil),        // 62: cairn.v1.VolumeStatsReply
-	(*SlowLeg)(nil),                 // 63: cairn.v1.SlowLeg
-	(*SlowRequest)(nil),             // 64: cairn.v1.SlowRequest
-	(*SlowRequestsReply)(nil),       // 65: cairn.v1.SlowRequestsReply
-	(*NetRequest)(nil),              // 66: cairn.v1.NetRequest
-	(*NetReply)(nil),                // 67: cairn.v1.NetReply
-	(*RouteRequest)(nil),            // 68: cairn.v1.RouteRequest
-	(*RekeyRequest)(nil),            // 69: cairn.v1.RekeyRequest
-	(*ExecVMRequest)(nil),           // 70: cairn.v1.ExecVMRequest
-	(*ExecVMReply)(nil),             // 71: cairn.v1.ExecVMReply
-	(*GuestFailure)(nil),            // 72: cairn.v1.GuestFailure
-	(*LoadCounters)(nil),            // 73: cairn.v1.LoadCounters
-	(*InterfaceCounters)(nil),       // 74: cairn.v1.InterfaceCounters
-	nil,                             // 75: cairn.v1.VMReply.TransportsEntry
-	nil,                             // 76: cairn.v1.InspectVMReply.SaysEntry
-	nil,                             // 77: cairn.v1.SurveyReply.VolumesEntry
-	(*Disk)(nil),                    // 78: cairn.v1.Disk
-	(*StoreUsage)(nil),              // 79: cairn.v1.StoreUsage
-	(*Reason)(nil),                  // 80: cairn.v1.Reason
-	(*NICState)(nil),                // 81: cairn.v1.NICState
-	(*VM)(nil),                      // 82: cairn.v1.VM
-	(*RunningVM)(nil),               // 83: cairn.v1.RunningVM
+	(*KeyTrouble)(nil),              // 52: cairn.v1.KeyTrouble
+	(*BadCount)(nil),                // 53: cairn.v1.BadCount
+	(*CutRequest)(nil),              // 54: cairn.v1.CutRequest
+	(*CutReply)(nil),                // 55: cairn.v1.CutReply
+	(*DiffRequest)(nil),             // 56: cairn.v1.DiffRequest
+	(*DiffReply)(nil),               // 57: cairn.v1.DiffReply
+	(*Range)(nil),                   // 58: cairn.v1.Range
+	(*LatencyBucket)(nil),           // 59: cairn.v1.LatencyBucket
+	(*OpStats)(nil),                 // 60: cairn.v1.OpStats
+	(*VolumeStatsReply)(nil),        // 61: cairn.v1.VolumeStatsReply
+	(*SlowLeg)(nil),                 // 62: cairn.v1.SlowLeg
+	(*SlowRequest)(nil),             // 63: cairn.v1.SlowRequest
+	(*SlowRequestsReply)(nil),       // 64: cairn.v1.SlowRequestsReply
+	(*NetRequest)(nil),              // 65: cairn.v1.NetRequest
+	(*NetReply)(nil),                // 66: cairn.v1.NetReply
+	(*RouteRequest)(nil),            // 67: cairn.v1.RouteRequest
+	(*RekeyRequest)(nil),            // 68: cairn.v1.RekeyRequest
+	(*ExecVMRequest)(nil),           // 69: cairn.v1.ExecVMRequest
+	(*ExecVMReply)(nil),             // 70: cairn.v1.ExecVMReply
+	(*GuestFailure)(nil),            // 71: cairn.v1.GuestFailure
+	(*LoadCounters)(nil),            // 72: cairn.v1.LoadCounters
+	(*InterfaceCounters)(nil),       // 73: cairn.v1.InterfaceCounters
+	nil,                             // 74: cairn.v1.VMReply.TransportsEntry
+	nil,                             // 75: cairn.v1.InspectVMReply.SaysEntry
+	nil,                             // 76: cairn.v1.SurveyReply.VolumesEntry
+	(*Disk)(nil),                    // 77: cairn.v1.Disk
+	(*StoreUsage)(nil),              // 78: cairn.v1.StoreUsage
+	(*Reason)(nil),                  // 79: cairn.v1.Reason
+	(*NICState)(nil),                // 80: cairn.v1.NICState
+	(*VM)(nil),                      // 81: cairn.v1.VM
+	(*RunningVM)(nil),               // 82: cairn.v1.RunningVM
+	(*Retry)(nil),                   // 83: cairn.v1.Retry
 	(*MachineReports)(nil),          // 84: cairn.v1.MachineReports
 	(*AuditTrouble)(nil),            // 85: cairn.v1.AuditTrouble
 	(*VolumeLayers)(nil),            // 86: cairn.v1.VolumeLayers
@@ -6921,58 +6847,58 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*RepositoryReply)(nil),         // 104: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	78,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
-	79,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	77,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
+	78,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
 	6,   // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
 	7,   // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
 	42,  // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
-	80,  // 5: cairn.v1.HostReply.reason:type_name -> cairn.v1.Reason
+	79,  // 5: cairn.v1.HostReply.reason:type_name -> cairn.v1.Reason
 	21,  // 6: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
 	22,  // 7: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
-	59,  // 8: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
-	59,  // 9: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
+	58,  // 8: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
+	58,  // 9: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
 	31,  // 10: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	81,  // 11: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	75,  // 12: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
-	76,  // 13: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	80,  // 14: cairn.v1.ChangeVMReply.reason:type_name -> cairn.v1.Reason
-	82,  // 15: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	83,  // 16: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
-	82,  // 17: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	80,  // 11: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	74,  // 12: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
+	75,  // 13: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	79,  // 14: cairn.v1.ChangeVMReply.reason:type_name -> cairn.v1.Reason
+	81,  // 15: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	82,  // 16: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
+	81,  // 17: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
 	31,  // 18: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
 	40,  // 19: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
-	60,  // 20: cairn.v1.AttachmentStatus.read_latency:type_name -> cairn.v1.LatencyBucket
-	60,  // 21: cairn.v1.AttachmentStatus.write_latency:type_name -> cairn.v1.LatencyBucket
+	59,  // 20: cairn.v1.AttachmentStatus.read_latency:type_name -> cairn.v1.LatencyBucket
+	59,  // 21: cairn.v1.AttachmentStatus.write_latency:type_name -> cairn.v1.LatencyBucket
 	0,   // 22: cairn.v1.AttachmentStatus.phase:type_name -> cairn.v1.AttachmentStatus.Phase
 	41,  // 23: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	79,  // 24: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	78,  // 24: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
 	42,  // 25: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
 	2,   // 26: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
-	54,  // 27: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	53,  // 28: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	52,  // 29: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	53,  // 27: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	52,  // 28: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	83,  // 29: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
 	84,  // 30: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
 	85,  // 31: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
 	44,  // 32: cairn.v1.HostStatusReply.devices:type_name -> cairn.v1.DeviceCounters
-	72,  // 33: cairn.v1.HostStatusReply.guest_failures:type_name -> cairn.v1.GuestFailure
-	73,  // 34: cairn.v1.HostStatusReply.loads:type_name -> cairn.v1.LoadCounters
-	60,  // 35: cairn.v1.DeviceCounters.read_latency:type_name -> cairn.v1.LatencyBucket
-	60,  // 36: cairn.v1.DeviceCounters.write_latency:type_name -> cairn.v1.LatencyBucket
+	71,  // 33: cairn.v1.HostStatusReply.guest_failures:type_name -> cairn.v1.GuestFailure
+	72,  // 34: cairn.v1.HostStatusReply.loads:type_name -> cairn.v1.LoadCounters
+	59,  // 35: cairn.v1.DeviceCounters.read_latency:type_name -> cairn.v1.LatencyBucket
+	59,  // 36: cairn.v1.DeviceCounters.write_latency:type_name -> cairn.v1.LatencyBucket
 	48,  // 37: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
 	47,  // 38: cairn.v1.SurveyReply.blocks:type_name -> cairn.v1.BlockVersions
-	77,  // 39: cairn.v1.SurveyReply.volumes:type_name -> cairn.v1.SurveyReply.VolumesEntry
+	76,  // 39: cairn.v1.SurveyReply.volumes:type_name -> cairn.v1.SurveyReply.VolumesEntry
 	86,  // 40: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
 	49,  // 41: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
 	50,  // 42: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
 	87,  // 43: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
 	88,  // 44: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	80,  // 45: cairn.v1.CutReply.reason:type_name -> cairn.v1.Reason
-	59,  // 46: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	60,  // 47: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	61,  // 48: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	63,  // 49: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	64,  // 50: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	74,  // 51: cairn.v1.LoadCounters.interfaces:type_name -> cairn.v1.InterfaceCounters
+	79,  // 45: cairn.v1.CutReply.reason:type_name -> cairn.v1.Reason
+	58,  // 46: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	59,  // 47: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	60,  // 48: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	62,  // 49: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	63,  // 50: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	73,  // 51: cairn.v1.LoadCounters.interfaces:type_name -> cairn.v1.InterfaceCounters
 	15,  // 52: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
 	9,   // 53: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
 	17,  // 54: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
@@ -6995,7 +6921,7 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	26,  // 71: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
 	27,  // 72: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
 	29,  // 73: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	70,  // 74: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	69,  // 74: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
 	32,  // 75: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
 	10,  // 76: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
 	35,  // 77: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
@@ -7006,23 +6932,23 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	36,  // 82: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
 	38,  // 83: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
 	39,  // 84: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	66,  // 85: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	66,  // 86: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	68,  // 87: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	68,  // 88: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	55,  // 89: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	55,  // 90: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	55,  // 91: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	65,  // 85: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	65,  // 86: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	67,  // 87: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	67,  // 88: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	54,  // 89: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	54,  // 90: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	54,  // 91: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
 	19,  // 92: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
 	8,   // 93: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	69,  // 94: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	69,  // 95: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	68,  // 94: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	68,  // 95: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
 	92,  // 96: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
 	93,  // 97: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
 	8,   // 98: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
 	45,  // 99: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
 	8,   // 100: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	57,  // 101: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	56,  // 101: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
 	8,   // 102: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
 	8,   // 103: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
 	3,   // 104: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
@@ -7058,7 +6984,7 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	12,  // 134: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
 	28,  // 135: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
 	30,  // 136: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	71,  // 137: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	70,  // 137: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
 	33,  // 138: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
 	12,  // 139: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
 	12,  // 140: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
@@ -7069,13 +6995,13 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	37,  // 145: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
 	12,  // 146: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
 	43,  // 147: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	67,  // 148: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	67,  // 149: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	66,  // 148: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	66,  // 149: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
 	12,  // 150: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
 	12,  // 151: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	56,  // 152: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	56,  // 153: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	56,  // 154: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	55,  // 152: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	55,  // 153: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	55,  // 154: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
 	20,  // 155: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
 	12,  // 156: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
 	12,  // 157: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
@@ -7085,9 +7011,9 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	51,  // 161: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
 	46,  // 162: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
 	12,  // 163: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	58,  // 164: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	62,  // 165: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	65,  // 166: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	57,  // 164: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	61,  // 165: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	64,  // 166: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
 	5,   // 167: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
 	12,  // 168: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
 	5,   // 169: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
@@ -7121,14 +7047,14 @@ func file_proto_pb_host_proto_init() {
 	file_proto_pb_disk_proto_init()
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_host_proto_msgTypes[48].OneofWrappers = []any{}
-	file_proto_pb_host_proto_msgTypes[54].OneofWrappers = []any{}
+	file_proto_pb_host_proto_msgTypes[53].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   77,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

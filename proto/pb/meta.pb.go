@@ -13213,6 +13213,7 @@ type NodeReply struct {
 	MetricsAddr            string                 `protobuf:"bytes,3301,opt,name=metrics_addr,json=metricsAddr,proto3" json:"metrics_addr,omitempty"`                                       // as in Host
 	CertificateUntilUnixNs int64                  `protobuf:"varint,3302,opt,name=certificate_until_unix_ns,json=certificateUntilUnixNs,proto3" json:"certificate_until_unix_ns,omitempty"` // expiry of its configured HTTPS certificate; 0 if it has none
 	MissingFile            string                 `protobuf:"bytes,3500,opt,name=missing_file,json=missingFile,proto3" json:"missing_file,omitempty"`                                       // an open file that was deleted or moved
+	Retries                []*Retry               `protobuf:"bytes,3600,rep,name=retries,proto3" json:"retries,omitempty"`                                                                  // faults that it works around
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -13576,6 +13577,82 @@ func (x *NodeReply) GetMissingFile() string {
 	return ""
 }
 
+func (x *NodeReply) GetRetries() []*Retry {
+	if x != nil {
+		return x.Retries
+	}
+	return nil
+}
+
+// Retry is work that a daemon is retrying, or a fault that it works around.
+type Retry struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // such as volume, snapshot, device or vms
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // empty: all of that kind
+	Why           string                 `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`   // the last error
+	SinceUnixNs   int64                  `protobuf:"varint,4,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Retry) Reset() {
+	*x = Retry{}
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Retry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Retry) ProtoMessage() {}
+
+func (x *Retry) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Retry.ProtoReflect.Descriptor instead.
+func (*Retry) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+}
+
+func (x *Retry) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Retry) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Retry) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *Retry) GetSinceUnixNs() int64 {
+	if x != nil {
+		return x.SinceUnixNs
+	}
+	return 0
+}
+
 // Work is a rebuild, move or backup that is running or has ended recently.
 type Work struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -13593,7 +13670,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13605,7 +13682,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13618,7 +13695,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *Work) GetWhat() string {
@@ -13687,7 +13764,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13699,7 +13776,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13712,7 +13789,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -13743,7 +13820,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13755,7 +13832,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13768,7 +13845,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -13922,7 +13999,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13934,7 +14011,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13947,7 +14024,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -13991,7 +14068,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14003,7 +14080,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14016,7 +14093,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -14058,7 +14135,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14070,7 +14147,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14083,7 +14160,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -14118,7 +14195,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14130,7 +14207,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14143,7 +14220,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -14175,7 +14252,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14187,7 +14264,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14200,7 +14277,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
 }
 
 type ElectRequest struct {
@@ -14212,7 +14289,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14224,7 +14301,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14237,7 +14314,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -14259,7 +14336,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[132]
+	mi := &file_proto_pb_meta_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14271,7 +14348,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[132]
+	mi := &file_proto_pb_meta_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14284,7 +14361,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -14325,7 +14402,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[133]
+	mi := &file_proto_pb_meta_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14337,7 +14414,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[133]
+	mi := &file_proto_pb_meta_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14350,7 +14427,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{133}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -14379,7 +14456,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[134]
+	mi := &file_proto_pb_meta_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14391,7 +14468,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[134]
+	mi := &file_proto_pb_meta_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14404,7 +14481,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{134}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -14444,7 +14521,7 @@ type Layouts_Set struct {
 
 func (x *Layouts_Set) Reset() {
 	*x = Layouts_Set{}
-	mi := &file_proto_pb_meta_proto_msgTypes[140]
+	mi := &file_proto_pb_meta_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14456,7 +14533,7 @@ func (x *Layouts_Set) String() string {
 func (*Layouts_Set) ProtoMessage() {}
 
 func (x *Layouts_Set) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[140]
+	mi := &file_proto_pb_meta_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15892,7 +15969,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
 	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\x12\x15\n" +
 	"\x05reach\x18\x88\t \x01(\bR\x05reach\x12\x17\n" +
-	"\x06record\x18\xc7\x13 \x01(\bR\x06record\"\xd5\v\n" +
+	"\x06record\x18\xc7\x13 \x01(\bR\x06record\"\x81\f\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -15953,7 +16030,13 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"deliveries\x12\"\n" +
 	"\fmetrics_addr\x18\xe5\x19 \x01(\tR\vmetricsAddr\x12:\n" +
 	"\x19certificate_until_unix_ns\x18\xe6\x19 \x01(\x03R\x16certificateUntilUnixNs\x12\"\n" +
-	"\fmissing_file\x18\xac\x1b \x01(\tR\vmissingFile\"\xe8\x01\n" +
+	"\fmissing_file\x18\xac\x1b \x01(\tR\vmissingFile\x12*\n" +
+	"\aretries\x18\x90\x1c \x03(\v2\x0f.cairn.v1.RetryR\aretries\"e\n" +
+	"\x05Retry\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03why\x18\x03 \x01(\tR\x03why\x12\"\n" +
+	"\rsince_unix_ns\x18\x04 \x01(\x03R\vsinceUnixNs\"\xe8\x01\n" +
 	"\x04Work\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
@@ -16061,7 +16144,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 147)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 148)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Repair)(0),     // 1: cairn.v1.VolumeHealth.Repair
@@ -16191,173 +16274,174 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*RenewReply)(nil),           // 125: cairn.v1.RenewReply
 	(*NodeRequest)(nil),          // 126: cairn.v1.NodeRequest
 	(*NodeReply)(nil),            // 127: cairn.v1.NodeReply
-	(*Work)(nil),                 // 128: cairn.v1.Work
-	(*WatchRequest)(nil),         // 129: cairn.v1.WatchRequest
-	(*Change)(nil),               // 130: cairn.v1.Change
-	(*WatchReply)(nil),           // 131: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 132: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 133: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 134: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 135: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 136: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 137: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 138: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 139: cairn.v1.BackupPiece
-	nil,                          // 140: cairn.v1.Host.LabelsEntry
-	nil,                          // 141: cairn.v1.Host.WrapsEntry
-	nil,                          // 142: cairn.v1.Volume.TagsEntry
-	nil,                          // 143: cairn.v1.VM.RolesEntry
-	nil,                          // 144: cairn.v1.VM.TransportsEntry
-	(*Layouts_Set)(nil),          // 145: cairn.v1.Layouts.Set
-	nil,                          // 146: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 147: cairn.v1.UpdateVolume.IfTagsEntry
-	nil,                          // 148: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 149: cairn.v1.DeleteVolume.IfTagsEntry
-	nil,                          // 150: cairn.v1.InPlaceResult.BackupsEntry
-	nil,                          // 151: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 152: cairn.v1.Disk
-	(*HostPromise)(nil),          // 153: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 154: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 155: cairn.v1.ReplicaMark
-	(*LateReplica)(nil),          // 156: cairn.v1.LateReplica
-	(*Layer)(nil),                // 157: cairn.v1.Layer
-	(*Origin)(nil),               // 158: cairn.v1.Origin
-	(*Comparison)(nil),           // 159: cairn.v1.Comparison
-	(*SubjectLineage)(nil),       // 160: cairn.v1.SubjectLineage
-	(*VMNeeds)(nil),              // 161: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 162: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 163: cairn.v1.NIC
-	(*VMHardware)(nil),           // 164: cairn.v1.VMHardware
-	(*StopOrder)(nil),            // 165: cairn.v1.StopOrder
-	(*TaskAttempt)(nil),          // 166: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 167: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 168: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 169: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 170: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 171: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 172: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 173: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 174: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 175: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 176: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 177: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 178: cairn.v1.DescribeStore
-	(*DiscardDiverged)(nil),      // 179: cairn.v1.DiscardDiverged
-	(*ChangeTrust)(nil),          // 180: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 181: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 182: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 183: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 184: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 185: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 186: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 187: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 188: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 189: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 190: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 191: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 192: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 193: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 194: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 195: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 196: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 197: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 198: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 199: cairn.v1.SchedulePolicy
-	(*DemoteSubject)(nil),        // 200: cairn.v1.DemoteSubject
-	(*PromoteStandby)(nil),       // 201: cairn.v1.PromoteStandby
-	(*DeleteStandby)(nil),        // 202: cairn.v1.DeleteStandby
-	(*PutNotifyTarget)(nil),      // 203: cairn.v1.PutNotifyTarget
-	(*DeleteNotifyTarget)(nil),   // 204: cairn.v1.DeleteNotifyTarget
-	(*SignOn)(nil),               // 205: cairn.v1.SignOn
-	(*RecordRequest)(nil),        // 206: cairn.v1.RecordRequest
-	(*LockObject)(nil),           // 207: cairn.v1.LockObject
-	(*Join)(nil),                 // 208: cairn.v1.Join
-	(*KeyChange)(nil),            // 209: cairn.v1.KeyChange
-	(*Trust)(nil),                // 210: cairn.v1.Trust
-	(*StoreKnowledge)(nil),       // 211: cairn.v1.StoreKnowledge
-	(*Cut)(nil),                  // 212: cairn.v1.Cut
-	(*Grant)(nil),                // 213: cairn.v1.Grant
-	(*Task)(nil),                 // 214: cairn.v1.Task
-	(*Protection)(nil),           // 215: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 216: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 217: cairn.v1.RepositoryCondition
-	(*Standby)(nil),              // 218: cairn.v1.Standby
-	(*Reason)(nil),               // 219: cairn.v1.Reason
-	(*RequestRecord)(nil),        // 220: cairn.v1.RequestRecord
-	(*LayersOf)(nil),             // 221: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 222: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 223: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 224: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 225: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 226: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 227: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 228: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 229: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 230: cairn.v1.Network
-	(*Repository)(nil),           // 231: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 232: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 233: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 234: cairn.v1.Witnesses
-	(*NotifyTarget)(nil),         // 235: cairn.v1.NotifyTarget
-	(*Moment)(nil),               // 236: cairn.v1.Moment
-	(*Eras)(nil),                 // 237: cairn.v1.Eras
-	(*DiskHealth)(nil),           // 238: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 239: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 240: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 241: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 242: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 243: cairn.v1.Paces
-	(*Delivery)(nil),             // 244: cairn.v1.Delivery
-	(*JoinRequest)(nil),          // 245: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 246: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 247: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 248: cairn.v1.ChangeKeyReply
+	(*Retry)(nil),                // 128: cairn.v1.Retry
+	(*Work)(nil),                 // 129: cairn.v1.Work
+	(*WatchRequest)(nil),         // 130: cairn.v1.WatchRequest
+	(*Change)(nil),               // 131: cairn.v1.Change
+	(*WatchReply)(nil),           // 132: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 133: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 134: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 135: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 136: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 137: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 138: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 139: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 140: cairn.v1.BackupPiece
+	nil,                          // 141: cairn.v1.Host.LabelsEntry
+	nil,                          // 142: cairn.v1.Host.WrapsEntry
+	nil,                          // 143: cairn.v1.Volume.TagsEntry
+	nil,                          // 144: cairn.v1.VM.RolesEntry
+	nil,                          // 145: cairn.v1.VM.TransportsEntry
+	(*Layouts_Set)(nil),          // 146: cairn.v1.Layouts.Set
+	nil,                          // 147: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 148: cairn.v1.UpdateVolume.IfTagsEntry
+	nil,                          // 149: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 150: cairn.v1.DeleteVolume.IfTagsEntry
+	nil,                          // 151: cairn.v1.InPlaceResult.BackupsEntry
+	nil,                          // 152: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 153: cairn.v1.Disk
+	(*HostPromise)(nil),          // 154: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 155: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 156: cairn.v1.ReplicaMark
+	(*LateReplica)(nil),          // 157: cairn.v1.LateReplica
+	(*Layer)(nil),                // 158: cairn.v1.Layer
+	(*Origin)(nil),               // 159: cairn.v1.Origin
+	(*Comparison)(nil),           // 160: cairn.v1.Comparison
+	(*SubjectLineage)(nil),       // 161: cairn.v1.SubjectLineage
+	(*VMNeeds)(nil),              // 162: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 163: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 164: cairn.v1.NIC
+	(*VMHardware)(nil),           // 165: cairn.v1.VMHardware
+	(*StopOrder)(nil),            // 166: cairn.v1.StopOrder
+	(*TaskAttempt)(nil),          // 167: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 168: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 169: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 170: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 171: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 172: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 173: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 174: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 175: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 176: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 177: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 178: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 179: cairn.v1.DescribeStore
+	(*DiscardDiverged)(nil),      // 180: cairn.v1.DiscardDiverged
+	(*ChangeTrust)(nil),          // 181: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 182: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 183: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 184: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 185: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 186: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 187: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 188: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 189: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 190: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 191: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 192: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 193: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 194: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 195: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 196: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 197: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 198: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 199: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 200: cairn.v1.SchedulePolicy
+	(*DemoteSubject)(nil),        // 201: cairn.v1.DemoteSubject
+	(*PromoteStandby)(nil),       // 202: cairn.v1.PromoteStandby
+	(*DeleteStandby)(nil),        // 203: cairn.v1.DeleteStandby
+	(*PutNotifyTarget)(nil),      // 204: cairn.v1.PutNotifyTarget
+	(*DeleteNotifyTarget)(nil),   // 205: cairn.v1.DeleteNotifyTarget
+	(*SignOn)(nil),               // 206: cairn.v1.SignOn
+	(*RecordRequest)(nil),        // 207: cairn.v1.RecordRequest
+	(*LockObject)(nil),           // 208: cairn.v1.LockObject
+	(*Join)(nil),                 // 209: cairn.v1.Join
+	(*KeyChange)(nil),            // 210: cairn.v1.KeyChange
+	(*Trust)(nil),                // 211: cairn.v1.Trust
+	(*StoreKnowledge)(nil),       // 212: cairn.v1.StoreKnowledge
+	(*Cut)(nil),                  // 213: cairn.v1.Cut
+	(*Grant)(nil),                // 214: cairn.v1.Grant
+	(*Task)(nil),                 // 215: cairn.v1.Task
+	(*Protection)(nil),           // 216: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 217: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 218: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 219: cairn.v1.Standby
+	(*Reason)(nil),               // 220: cairn.v1.Reason
+	(*RequestRecord)(nil),        // 221: cairn.v1.RequestRecord
+	(*LayersOf)(nil),             // 222: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 223: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 224: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 225: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 226: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 227: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 228: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 229: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 230: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 231: cairn.v1.Network
+	(*Repository)(nil),           // 232: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 233: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 234: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 235: cairn.v1.Witnesses
+	(*NotifyTarget)(nil),         // 236: cairn.v1.NotifyTarget
+	(*Moment)(nil),               // 237: cairn.v1.Moment
+	(*Eras)(nil),                 // 238: cairn.v1.Eras
+	(*DiskHealth)(nil),           // 239: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 240: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 241: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 242: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 243: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 244: cairn.v1.Paces
+	(*Delivery)(nil),             // 245: cairn.v1.Delivery
+	(*JoinRequest)(nil),          // 246: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 247: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 248: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 249: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	152, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	140, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	153, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	141, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	154, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	155, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
-	156, // 6: cairn.v1.Member.late:type_name -> cairn.v1.LateReplica
+	153, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	141, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	154, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	142, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	155, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	156, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	157, // 6: cairn.v1.Member.late:type_name -> cairn.v1.LateReplica
 	0,   // 7: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	11,  // 8: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	9,   // 9: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	142, // 10: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	143, // 10: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	16,  // 11: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	157, // 12: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	158, // 13: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	158, // 12: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	159, // 13: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	14,  // 14: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	13,  // 15: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	16,  // 16: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
 	40,  // 17: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
 	15,  // 18: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
-	159, // 19: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
-	160, // 20: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
+	160, // 19: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
+	161, // 20: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
 	2,   // 21: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
 	1,   // 22: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
 	41,  // 23: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
-	161, // 24: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	162, // 25: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	163, // 26: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	143, // 27: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	162, // 24: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	163, // 25: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	164, // 26: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	144, // 27: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	22,  // 28: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	144, // 29: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	164, // 30: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	145, // 29: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	165, // 30: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	21,  // 31: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	165, // 32: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
+	166, // 32: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
 	20,  // 33: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	24,  // 34: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	160, // 35: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
+	161, // 35: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
 	20,  // 36: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
 	24,  // 37: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
 	27,  // 38: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
 	31,  // 39: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	32,  // 40: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	32,  // 41: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	166, // 42: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	167, // 43: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	167, // 42: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	168, // 43: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
 	101, // 44: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
 	68,  // 45: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	69,  // 46: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
@@ -16392,34 +16476,34 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	88,  // 75: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	89,  // 76: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	84,  // 77: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	168, // 78: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	169, // 79: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	170, // 80: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	171, // 81: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	172, // 82: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	173, // 83: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	174, // 84: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	175, // 85: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	169, // 78: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	170, // 79: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	171, // 80: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	172, // 81: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	173, // 82: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	174, // 83: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	175, // 84: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	176, // 85: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
 	93,  // 86: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	176, // 87: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	177, // 88: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	177, // 87: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	178, // 88: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	42,  // 89: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	43,  // 90: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	74,  // 91: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	178, // 92: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	179, // 92: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
 	76,  // 93: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
 	83,  // 94: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	179, // 95: cairn.v1.Command.discard_diverged:type_name -> cairn.v1.DiscardDiverged
+	180, // 95: cairn.v1.Command.discard_diverged:type_name -> cairn.v1.DiscardDiverged
 	38,  // 96: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
 	91,  // 97: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
 	39,  // 98: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	62,  // 99: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	180, // 100: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	181, // 101: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	182, // 102: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	183, // 103: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	184, // 104: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	185, // 105: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	181, // 100: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	182, // 101: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	183, // 102: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	184, // 103: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	185, // 104: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	186, // 105: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	36,  // 106: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	37,  // 107: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	35,  // 108: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
@@ -16427,85 +16511,85 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	59,  // 110: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
 	60,  // 111: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
 	70,  // 112: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	186, // 113: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	187, // 114: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	188, // 115: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	189, // 116: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	190, // 117: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	191, // 118: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	187, // 113: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	188, // 114: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	189, // 115: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	190, // 116: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	191, // 117: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	192, // 118: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
 	99,  // 119: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
 	100, // 120: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
 	102, // 121: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
 	103, // 122: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
 	98,  // 123: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	192, // 124: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	193, // 125: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	194, // 126: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	195, // 127: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	196, // 128: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	197, // 129: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	198, // 130: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	199, // 131: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	200, // 132: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
-	201, // 133: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
-	202, // 134: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
-	203, // 135: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
-	204, // 136: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
-	205, // 137: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
-	206, // 138: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
-	207, // 139: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
-	145, // 140: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	193, // 124: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	194, // 125: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	195, // 126: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	196, // 127: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	197, // 128: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	198, // 129: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	199, // 130: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	200, // 131: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	201, // 132: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
+	202, // 133: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
+	203, // 134: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
+	204, // 135: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
+	205, // 136: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
+	206, // 137: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
+	207, // 138: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
+	208, // 139: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
+	146, // 140: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
 	27,  // 141: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
 	73,  // 142: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
 	50,  // 143: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
 	7,   // 144: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	159, // 145: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	208, // 146: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	209, // 147: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	210, // 148: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	160, // 145: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	209, // 146: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	210, // 147: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	211, // 148: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
 	55,  // 149: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	146, // 150: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	147, // 150: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	16,  // 151: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	147, // 152: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	148, // 152: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
 	61,  // 153: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
 	66,  // 154: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
 	65,  // 155: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
 	12,  // 156: cairn.v1.TrustVolume.adopt:type_name -> cairn.v1.Volume
-	157, // 157: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	158, // 157: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
 	10,  // 158: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
 	12,  // 159: cairn.v1.FoundVolume.record:type_name -> cairn.v1.Volume
 	8,   // 160: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
 	5,   // 161: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
 	72,  // 162: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	211, // 163: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
+	212, // 163: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
 	73,  // 164: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	148, // 165: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	149, // 165: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
 	16,  // 166: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
 	75,  // 167: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	149, // 168: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	166, // 169: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	150, // 168: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	167, // 169: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
 	82,  // 170: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
 	10,  // 171: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	155, // 172: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	156, // 172: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
 	84,  // 173: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	176, // 174: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	177, // 174: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
 	3,   // 175: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
 	87,  // 176: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
 	85,  // 177: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	155, // 178: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	155, // 179: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	156, // 178: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	156, // 179: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
 	10,  // 180: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
 	10,  // 181: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
 	10,  // 182: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
 	10,  // 183: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	155, // 184: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	156, // 184: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
 	94,  // 185: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
 	20,  // 186: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	169, // 187: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	150, // 188: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	170, // 187: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	151, // 188: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
 	20,  // 189: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	212, // 190: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	171, // 191: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	213, // 190: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	172, // 191: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
 	75,  // 192: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
 	57,  // 193: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
 	96,  // 194: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
@@ -16514,29 +16598,29 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	106, // 197: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
 	20,  // 198: cairn.v1.Result.vm:type_name -> cairn.v1.VM
 	12,  // 199: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	213, // 200: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	214, // 201: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	214, // 200: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	215, // 201: cairn.v1.Result.task:type_name -> cairn.v1.Task
 	23,  // 202: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
 	25,  // 203: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	215, // 204: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	216, // 205: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	217, // 206: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	218, // 207: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
-	219, // 208: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	220, // 209: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
+	216, // 204: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	217, // 205: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	218, // 206: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	219, // 207: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	220, // 208: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	221, // 209: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
 	109, // 210: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
 	110, // 211: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
 	111, // 212: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	221, // 213: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	222, // 214: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	222, // 213: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	223, // 214: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
 	108, // 215: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
 	104, // 216: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	223, // 217: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	224, // 218: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	225, // 219: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	226, // 220: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	166, // 221: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	213, // 222: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	224, // 217: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	225, // 218: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	226, // 219: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	227, // 220: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	167, // 221: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	214, // 222: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
 	12,  // 223: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
 	10,  // 224: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
 	119, // 225: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
@@ -16546,33 +16630,33 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	17,  // 229: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
 	18,  // 230: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
 	19,  // 231: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	227, // 232: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	228, // 232: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
 	55,  // 233: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	228, // 234: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	229, // 234: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
 	116, // 235: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	229, // 236: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	230, // 236: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
 	115, // 237: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
 	113, // 238: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	210, // 239: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	213, // 240: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	230, // 241: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	211, // 239: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	214, // 240: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	231, // 241: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
 	23,  // 242: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
 	25,  // 243: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	214, // 244: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	231, // 245: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	232, // 246: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	233, // 247: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	234, // 248: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	128, // 249: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	151, // 250: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	235, // 251: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
-	236, // 252: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
-	237, // 253: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
+	215, // 244: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	232, // 245: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	233, // 246: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	234, // 247: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	235, // 248: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	129, // 249: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	152, // 250: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	236, // 251: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
+	237, // 252: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
+	238, // 253: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
 	10,  // 254: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
 	12,  // 255: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
 	10,  // 256: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	152, // 257: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	238, // 258: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	153, // 257: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	239, // 258: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
 	4,   // 259: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
 	5,   // 260: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
 	117, // 261: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
@@ -16581,67 +16665,68 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	120, // 264: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
 	120, // 265: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
 	117, // 266: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	239, // 267: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	240, // 267: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
 	121, // 268: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	166, // 269: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	167, // 269: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
 	123, // 270: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	240, // 271: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	241, // 271: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
 	86,  // 272: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	241, // 273: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	242, // 273: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
 	124, // 274: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
 	120, // 275: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
 	12,  // 276: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
 	20,  // 277: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	242, // 278: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	210, // 279: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	213, // 280: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	243, // 278: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	211, // 279: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	214, // 280: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
 	120, // 281: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	166, // 282: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	167, // 282: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
 	9,   // 283: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	243, // 284: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	244, // 284: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
 	20,  // 285: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
 	127, // 286: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
 	127, // 287: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
 	28,  // 288: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	128, // 289: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	132, // 290: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	244, // 291: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
-	130, // 292: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	127, // 293: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	166, // 294: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	33,  // 295: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	107, // 296: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	107, // 297: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	122, // 298: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	126, // 299: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	129, // 300: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	133, // 301: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	134, // 302: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	135, // 303: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	136, // 304: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	245, // 305: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	246, // 306: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	138, // 307: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	29,  // 308: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
-	105, // 309: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	112, // 310: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	114, // 311: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	125, // 312: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	127, // 313: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	131, // 314: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	137, // 315: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	137, // 316: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	137, // 317: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	137, // 318: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	247, // 319: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	248, // 320: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	139, // 321: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	30,  // 322: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
-	309, // [309:323] is the sub-list for method output_type
-	295, // [295:309] is the sub-list for method input_type
-	295, // [295:295] is the sub-list for extension type_name
-	295, // [295:295] is the sub-list for extension extendee
-	0,   // [0:295] is the sub-list for field type_name
+	129, // 289: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	133, // 290: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	245, // 291: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
+	128, // 292: cairn.v1.NodeReply.retries:type_name -> cairn.v1.Retry
+	131, // 293: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	127, // 294: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	167, // 295: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	33,  // 296: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	107, // 297: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	107, // 298: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	122, // 299: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	126, // 300: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	130, // 301: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	134, // 302: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	135, // 303: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	136, // 304: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	137, // 305: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	246, // 306: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	247, // 307: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	139, // 308: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	29,  // 309: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
+	105, // 310: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	112, // 311: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	114, // 312: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	125, // 313: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	127, // 314: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	132, // 315: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	138, // 316: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	138, // 317: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	138, // 318: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	138, // 319: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	248, // 320: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	249, // 321: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	140, // 322: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	30,  // 323: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
+	310, // [310:324] is the sub-list for method output_type
+	296, // [296:310] is the sub-list for method input_type
+	296, // [296:296] is the sub-list for extension type_name
+	296, // [296:296] is the sub-list for extension extendee
+	0,   // [0:296] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -16805,7 +16890,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_NotifyTargets)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[112].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[125].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[126].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -16821,7 +16906,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   147,
+			NumMessages:   148,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,10 +21,11 @@ import (
 const DefaultSocket = "/run/libvirt/libvirt-sock"
 
 const (
-	lookEvery  = time.Second            // between checks of each machine; bounds the delay of a resize
-	hurryEvery = 100 * time.Millisecond // while a machine is paused waiting for a volume
-	dialWait   = 5 * time.Second
-	redial     = 500 * time.Millisecond // between attempts to connect to libvirtd
+	lookEvery   = time.Second            // between checks of each machine; bounds the delay of a resize
+	hurryEvery  = 100 * time.Millisecond // while a machine is paused waiting for a volume
+	dialWait    = 5 * time.Second
+	redial      = 500 * time.Millisecond // between attempts to connect to libvirtd
+	reportAfter = time.Minute            // a longer absence of libvirtd is an event
 )
 
 // Cluster is what the watcher needs from cairn apart from the disks themselves.
@@ -54,16 +55,20 @@ func Watch(ctx context.Context, cfg Config) error {
 	if cfg.Libvirt == "" {
 		cfg.Libvirt = DefaultSocket
 	}
-	away := false
+	failures := 0
 	for ctx.Err() == nil {
-		err := watchOnce(ctx, cfg, func() { away = false })
+		err := watchOnce(ctx, cfg, func() { failures = 0 })
 		if ctx.Err() != nil {
 			return nil
 		}
-		if !away {
+		switch failures++; failures {
+		case 1:
 			cfg.Log.Warn("libvirtd is unreachable; its machines keep running unmonitored until it is back", "socket", cfg.Libvirt, "err", err)
+		case int(reportAfter / redial):
+			if err := cfg.Cluster.Note(ctx, fmt.Sprintf("libvirtd on host %s is unreachable, so its machines run unmonitored: %v", cfg.Host, err)); err != nil {
+				cfg.Log.Warn("cannot add this to the cluster's event log", "err", err)
+			}
 		}
-		away = true
 		_ = linux.Sleep(ctx, redial) // the loop checks ctx
 	}
 	return nil

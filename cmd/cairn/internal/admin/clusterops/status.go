@@ -47,7 +47,7 @@ func (s MetaNodeService) List(ctx context.Context) []health.MetaNode {
 		}
 		out = append(out, health.MetaNode{Heard: heard, DivergedAt: divergedAt[n.Id], ClockMs: admin.ClockOffsetMs(n.UnixNs, time.Now()), Program: n.Program, Version: n.Version, ID: cmp.Or(n.Name, n.Id), Name: n.Name, Member: n.Id, Role: n.Role, Addr: n.Addr, State: n.State, Leader: n.Leader, Term: n.Term, Applied: n.Applied,
 			StateHash: fmt.Sprintf("%016x", n.StateHash), FreeBytes: n.FreeBytes, Knows: n.Format, Uses: n.FormatInUse, Detail: n.Detail, Dir: n.Dir, WriteMs: n.WriteMs, Tiebreaker: n.Tiebreaker, RunsAsRoot: n.RunsAsRoot, Refused: n.Refused, Work: n.Work, AuditTroubles: n.AuditTroubles,
-			BackupUnixNs: n.BackupUnixNs, BackupProblem: n.BackupProblem, MissingFile: n.MissingFile, Deliveries: n.Deliveries, CertificateUntilUnixNs: n.CertificateUntilUnixNs})
+			BackupUnixNs: n.BackupUnixNs, BackupProblem: n.BackupProblem, MissingFile: n.MissingFile, Retries: n.Retries, Deliveries: n.Deliveries, CertificateUntilUnixNs: n.CertificateUntilUnixNs})
 	}
 	return out
 }

@@ -141,7 +141,8 @@ func (h *Host) loadDisks() error {
 // saveInventory only logs a failure, because a full file system must not keep stores from serving.
 // The next call retries.
 func (h *Host) saveInventory() {
-	if err := h.disks.inventory.Save(); err != nil {
+	err := h.disks.inventory.Save()
+	if h.retries.Remember(retry.Work{Kind: noteUnsaved, Name: "the list of its disks"}, err); err != nil {
 		h.log.Warn("cannot record which disks this host has", "err", err)
 	}
 }

@@ -438,7 +438,7 @@ func (h *Host) serveControl() error {
 	h.background(h.saveMetaAddrs)
 	h.background(h.watch)
 	h.background(h.reportIOErrors)
-	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log) })
+	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log, h.retries) })
 	h.background(func(ctx context.Context) { h.meta.ReportKeyUse(ctx, h.log) })
 	return nil
 }

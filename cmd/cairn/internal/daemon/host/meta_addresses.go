@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 )
 
 // metaAddrsPoll is how often the host compares the metadata nodes' addresses with the saved ones.
@@ -25,7 +26,7 @@ func (h *Host) saveMetaAddrs(ctx context.Context) {
 		if err == nil && !slices.Equal(now, saved) {
 			err = h.cfg.SaveLearnedMeta(now)
 		}
-		if err == nil {
+		if h.retries.Note(retry.Work{Kind: noteUnsaved, Name: "the addresses of the metadata nodes"}, err); err == nil {
 			saved, warned = now, false
 		} else if !warned {
 			warned = true
@@ -39,7 +40,7 @@ func (h *Host) saveProgress(ctx context.Context) {
 	for ending, warned := false, false; !ending; {
 		ending = linux.Sleep(ctx, linux.UntilNext(metaAddrsPoll)) != nil
 		err := h.progress.Save(ending)
-		if err != nil && !warned {
+		if h.retries.Note(retry.Work{Kind: noteUnsaved, Name: "the metadata's progress"}, err); err != nil && !warned {
 			h.log.Warn("cannot save the metadata's progress; will retry", "err", err)
 		}
 		warned = err != nil

@@ -25,6 +25,7 @@ const (
 	noteRecord    = "rescue-record"
 	noteKeys      = "key-report"
 	noteChecksums = "checksums"
+	noteUnsaved   = "unsaved"
 )
 
 // failedWork lists what the host is retrying or working around, or is about to be unable to do.

@@ -22,7 +22,7 @@ import (
 func (h *Host) startNetwork() (err error) {
 	n := h.cfg.Network
 	if n.Topology != "" {
-		if h.net, err = agent.Start(agent.Config{Dir: filepath.Join(h.cfg.Dir, "network"), Topology: n.Top, Node: n.Node, Log: h.log}); err != nil {
+		if h.net, err = agent.Start(agent.Config{Dir: filepath.Join(h.cfg.Dir, "network"), Topology: n.Top, Node: n.Node, Log: h.log, Retries: h.retries}); err != nil {
 			return fmt.Errorf("storage network: %w", err)
 		}
 		h.cleanups = append(h.cleanups, h.net.Close)

@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/notifier"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -44,7 +45,7 @@ func (m *Node) watchCertificate(ctx context.Context) {
 	}
 	for ok := true; ok; ok = linux.Sleep(ctx, certificateEvery) == nil {
 		pair, err := m.Cfg.KeyPair(m.Cfg.HTTPCert, m.Cfg.HTTPKey)
-		if err != nil {
+		if m.retries.Note(retry.Work{Kind: "console-certificate"}, err); err != nil {
 			m.log.Warn("cannot load the console's certificate, so an earlier one stays in use", "err", err)
 		} else if pair.Leaf != nil {
 			m.certificateUntil.Store(int64(pair.Leaf.NotAfter.Sub(time.Unix(0, 0)))) // unlike UnixNano, this saturates

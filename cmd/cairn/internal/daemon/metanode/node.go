@@ -19,6 +19,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metrics"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/notifier"
 	"github.com/cairnstore/cairn/internal/allowance"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/server"
@@ -46,6 +47,7 @@ type Node struct {
 	Done     chan struct{}          // closed when the node has stopped permanently
 
 	notifier         *notifier.Notifier
+	retries          *retry.Set   // outlasts the restarts of srv
 	certificateUntil atomic.Int64 // as in pb.NodeReply
 
 	mu     sync.Mutex // guards srv and closed
@@ -75,7 +77,7 @@ func Start(cfg *config.MetaNode, log *slog.Logger, sidecars ...Sidecar) (*Node, 
 // start gives up waiting for admission when starting ends. The node runs until it is closed.
 func start(starting context.Context, cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (*Node, error) {
 	allowance.LimitHeap(allowance.Memory()) // for the life of the process
-	m := &Node{Cfg: cfg, kept: k, log: log, Done: make(chan struct{})}
+	m := &Node{Cfg: cfg, kept: k, log: log, retries: retry.NewSet(log), Done: make(chan struct{})}
 	err := cmp.Or(checkNoLinks(cfg), server.CheckDir(ServerConfig(cfg))) // before anything is created in the directory
 	if err != nil {
 		return nil, err
@@ -111,7 +113,7 @@ func start(starting context.Context, cfg *config.MetaNode, k kept, log *slog.Log
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	m.stop = cancel
-	m.wg.Go(func() { m.self.KeepKey(ctx, log) })
+	m.wg.Go(func() { m.self.KeepKey(ctx, log, m.retries) })
 	m.wg.Go(func() { m.self.ReportKeyUse(ctx, log) })
 	m.wg.Go(func() { m.watchMembers(ctx) })
 	m.wg.Go(func() { m.watchCertificate(ctx) })
@@ -163,7 +165,7 @@ func (m *Node) open() (*server.Server, error) {
 	sc.RaftListener, sc.APIListener, sc.Placer, sc.Log, sc.Keys, sc.Audit = raftL, apiL, driver.New(), m.log, m.keys, m.audit
 	sc.Work, sc.MembersFile = m.work, filepath.Join(m.keys.Dir(), membersFile)
 	sc.RunsAsRoot = m.kept.root
-	sc.Notifier, sc.Describe = m.notifier, m.describe
+	sc.Notifier, sc.Describe, sc.Retries = m.notifier, m.describe, m.retries
 	sc.BackupDir = filepath.Join(m.keys.Dir(), "backups") // outlives the node's directory, with the key that a restore needs
 	move := m.Cfg.Move()
 	sc.Local, sc.Search = append(m.localListeners(m.Cfg.API), m.formerListeners(move.Former)...), move.Nodes

@@ -294,6 +294,7 @@ type MetaNode struct {
 	BackupProblem string `json:"-"`
 	MissingFile   string `json:"-"` // an open file that was deleted or moved
 
+	Retries                []*pb.Retry    `json:"-"`
 	Deliveries             []*pb.Delivery `json:"-"`
 	CertificateUntilUnixNs int64          `json:"-"`
 

@@ -1,4 +1,4 @@
-// This file reports faults that hosts work around. Guests do not notice them, so nobody would otherwise remove the cause.
+// This file reports faults that daemons work around. Guests do not notice them, so nobody would otherwise remove the cause.
 
 package health
 
@@ -17,47 +17,65 @@ const (
 	SlowPath = "slow-path"
 )
 
-const removeCause = "remove the cause; the host retries automatically"
+const removeCause = "remove the cause; cairn retries automatically"
 
-// workarounds has a finding for each kind of report. $name and $host stand for the report's name and host.
+// workarounds has a finding for each kind of report. $name and $daemon stand for the report's name and its sender.
 var workarounds = map[string]Finding{
-	"garbage": {Severity: Notice, What: "host $host cannot collect the garbage of store $name", Means: "deleted data keeps its space", Next: removeCause},
-	"rescue-record": {Severity: Notice, What: "host $host cannot update the record of volume $name on its stores",
+	"garbage": {Severity: Notice, What: "$daemon cannot collect the garbage of store $name", Means: "deleted data keeps its space", Next: removeCause},
+	"rescue-record": {Severity: Notice, What: "$daemon cannot update the record of volume $name on its stores",
 		Means: "`cairn store rescue` may find an outdated description of the volume", Next: removeCause},
-	"key-report": {Severity: Notice, What: "host $host cannot register its current encryption keys",
+	"key-report": {Severity: Notice, What: "$daemon cannot register its current encryption keys",
 		Means: "encrypted volumes may be sent to a host that lacks their key", Next: removeCause},
-	"flatten": {Severity: Notice, What: "host $host cannot flatten clone $name", Means: "the clone keeps depending on another tenant's volume", Next: removeCause},
-	"tpm": {Severity: Notice, What: "host $host cannot save the TPM state of VM $name",
+	"flatten": {Severity: Notice, What: "$daemon cannot flatten clone $name", Means: "the clone keeps depending on another tenant's volume", Next: removeCause},
+	"tpm": {Severity: Notice, What: "$daemon cannot save the TPM state of VM $name",
 		Means: "if the VM starts on another host, its TPM has an older state", Next: removeCause},
-	"blocks-forged": {Severity: Notice, What: "blocks of volume $name failed authentication on host $host in the last day", Means: "reads used another replica, or failed",
+	"blocks-forged": {Severity: Notice, What: "blocks of volume $name failed authentication on $daemon in the last day", Means: "reads used another replica, or failed",
 		Next: "find out who can write to the stores that `cairn volume show $name` lists"},
-	"blocks-repaired": {Severity: Info, What: "host $host repaired blocks of volume $name in the last day", Means: "they were copied from another replica",
+	"blocks-repaired": {Severity: Info, What: "$daemon repaired blocks of volume $name in the last day", Means: "they were copied from another replica",
 		Next: "`cairn events` or the hosts' kernel logs may name the disk; replace it if this recurs"},
-	"checksums": {Severity: Info, What: "store $name on host $host read blocks with a wrong checksum in the last day", Means: "they were read again, or from another replica",
+	"checksums": {Severity: Info, What: "store $name on $daemon read blocks with a wrong checksum in the last day", Means: "they were read again, or from another replica",
 		Next: "run `cairn store scrub $name --wait`; replace the disk if this recurs"},
-	"staging": {Severity: Info, What: "store $name on host $host has no staging area", Means: "it is as safe, but each write waits for its disk",
+	"staging": {Severity: Info, What: "store $name on $daemon has no staging area", Means: "it is as safe, but each write waits for its disk",
 		Next: "make room in /dev/shm, and restart the host's process"},
+	"unsaved": {Severity: Notice, What: "$daemon cannot save $name", Means: "it goes on, but may lack that after a restart", Next: "free space on its system disk, or repair it"},
+	"trust-list": {Severity: Notice, What: "$daemon cannot save its trust list", Means: "after a restart, it has an older one until it reaches the metadata service",
+		Next: "free space on its system disk, or repair it; cairn retries every hour"},
+	"machine-key": {Severity: Notice, What: "$daemon cannot rotate its key", Means: "it keeps using the old one", Next: "remove the cause; cairn retries every hour"},
+	"bird":        {Severity: Info, What: "$daemon restarted BIRD in the last day", Means: "its routes did not change meanwhile", Next: "if this recurs, look for `BIRD output` in the host's log"},
+	"metadata-repaired": {Severity: Info, What: "$daemon repaired its data in the last day", Means: "it used an intact copy",
+		Next: "look at the machine's kernel log; replace its disk or memory if this recurs"},
+	"metadata-upkeep": {Severity: Notice, What: "$daemon cannot $name", Means: "it still serves, but the fault may stop it later", Next: removeCause},
+	"console-certificate": {Severity: Notice, What: "$daemon cannot load the console's certificate", Means: "an earlier one stays in use",
+		Next: "replace the files that http_cert and http_key name with a matching pair"},
 }
 
-// workaroundHealth returns one finding for each host and kind, because a sick disk affects many volumes.
 func workaroundHealth(w *Cluster) (out []Finding) {
 	for _, h := range w.Hosts {
-		first, others := map[string]int{}, map[int][]string{}
-		for _, r := range h.Retries {
-			if i, again := first[r.Kind]; again {
-				others[i] = append(others[i], r.Name)
-			} else if f, known := workarounds[r.Kind]; known {
-				fill := strings.NewReplacer("$name", r.Name, "$host", h.Name).Replace
-				f.What, f.Next, f.Object, f.Subject = fill(f.What)+": "+r.Why, fill(f.Next), "hosts/"+h.Name, r.Kind
-				if r.SinceUnixNs != 0 {
-					f.Since = units.Time(r.SinceUnixNs)
-				}
-				first[r.Kind], out = len(out), append(out, f)
+		out = append(out, workaroundsOf("host "+h.Name, "hosts/"+h.Name, h.Retries)...)
+	}
+	for _, m := range w.Meta {
+		out = append(out, workaroundsOf("metadata node "+m.Name, "meta/"+m.Name, m.Retries)...)
+	}
+	return out
+}
+
+// workaroundsOf returns one finding for each kind of a daemon's reports, because a sick disk affects many volumes.
+func workaroundsOf(daemon, object string, reports []*pb.Retry) (out []Finding) {
+	first, others := map[string]int{}, map[int][]string{}
+	for _, r := range reports {
+		if i, again := first[r.Kind]; again {
+			others[i] = append(others[i], r.Name)
+		} else if f, known := workarounds[r.Kind]; known {
+			fill := strings.NewReplacer("$name", r.Name, "$daemon", daemon).Replace
+			f.What, f.Next, f.Object, f.Subject = fill(f.What)+": "+r.Why, fill(f.Next), object, r.Kind
+			if r.SinceUnixNs != 0 {
+				f.Since = units.Time(r.SinceUnixNs)
 			}
+			first[r.Kind], out = len(out), append(out, f)
 		}
-		for i, names := range others {
-			out[i].What += "; likewise " + units.Some(names)
-		}
+	}
+	for i, names := range others {
+		out[i].What += "; likewise " + units.Some(names)
 	}
 	return out
 }
