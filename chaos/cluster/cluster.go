@@ -2,8 +2,9 @@
 // metadata node and host. The chaos tests and the benchmarks are built on it.
 //
 // A [Cluster] starts, finds, kills, pauses, holds and stops these processes, runs cairn commands
-// against them, and leaves nothing behind. It implements [fault.Cluster]. It uses cairn only
-// through its command line, and leaves the checking of results to chaos/check.
+// against them, and leaves nothing behind. It implements [fault.Breaker], with every fault
+// of a script. It uses cairn only through its command line, and leaves the checking of results to
+// chaos/check. [Play] runs a whole scenario with your own workload, and returns its verdict.
 //
 // [Process] and [Poll] serve the rigs that also run daemons or servers of their own.
 package cluster
@@ -21,7 +22,12 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
+	"github.com/cairnstore/cairn/chaos/rig/hub"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/sick"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Config describes the cluster to run. Zero fields get the defaults in parentheses.
@@ -33,13 +39,30 @@ type Config struct {
 	Env   []string // extra environment variables for the cluster's processes
 	// Builds allows nodes to run builds other than Bin.
 	Builds bool
+
+	Metas int // number of metadata nodes (3)
+	// Faults are those that the test will inject. Start checks and prepares what they need: all but
+	// the faults of processes need Isolate.
+	Faults fault.Script
+	Seed   uint64 // of the faults' random choices
+	Other  string // the build to which the fault upgrade switches
+	Disks  Disks  // any of them needs Isolate
 }
+
+// Disks describes the disks of all stores.
+type Disks struct {
+	Used      bool // they start full of old data
+	NoDiscard bool // they keep discarded data
+}
+
+const defaultNodes = 3
 
 // Timeouts for starting and stopping. They only catch hangs.
 const (
-	startMaxWait = 60 * time.Second
-	stopMaxWait  = 30 * time.Second
-	pollEvery    = 25 * time.Millisecond
+	startMaxWait  = 60 * time.Second
+	stopMaxWait   = 30 * time.Second
+	repairMaxWait = 3 * time.Minute
+	pollEvery     = 25 * time.Millisecond
 )
 
 // Cluster is a running cluster. Its methods may be called concurrently, except Up, Down and Close.
@@ -48,6 +71,10 @@ type Cluster struct {
 	own bool // Close removes the directory
 
 	up *Process // nil while the cluster is down
+
+	hub    *hub.Hub // nil if only processes can fail
+	disks  sick.Rules
+	system map[string]*sick.SystemDisk // by node; nil if none can fail
 
 	command []string // the command prefix of an externally started cluster; see Reach
 	via     Starter  // starts its commands; nil: any thread
@@ -68,7 +95,13 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 		return nil, fmt.Errorf("cannot find the cairn binary: %w; `make build` builds bin/cairn", err)
 	}
 	cfg.Bin = bin
-	cfg.Hosts = cmp.Or(cfg.Hosts, 3)
+	cfg.Hosts, cfg.Builds = cmp.Or(cfg.Hosts, defaultNodes), cfg.Builds || cfg.Other != ""
+	if err := cfg.Check(); err != nil {
+		return nil, err
+	}
+	if cfg.NeedsIsolation() && !cell.Inside() {
+		return nil, status.Errorf(status.Unsupported, "faults of networks, disks and power need private namespaces: call cluster.Isolate first, or use `cairn chaos run`")
+	}
 	c := &Cluster{cfg: cfg, own: cfg.Dir == ""}
 	if c.own {
 		// Keep it short: it holds Unix sockets, whose paths are limited to 107 bytes.
@@ -76,8 +109,12 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 			return nil, fmt.Errorf("cannot create the cluster's directory: %w", err)
 		}
 	}
-	if err := c.Up(ctx); err != nil {
-		return nil, errors.Join(err, c.removeDir())
+	up := c.Up
+	if cfg.NeedsIsolation() || len(cfg.Faults.Rules) > 0 && cell.Inside() {
+		up = c.upIsolated
+	}
+	if err := up(ctx); err != nil {
+		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
 }
@@ -89,6 +126,9 @@ func (c *Cluster) Dir() string { return c.cfg.Dir }
 // called again after Down.
 func (c *Cluster) Up(ctx context.Context) error {
 	args := append([]string{"up", "--processes", "--dir", c.cfg.Dir, "--hosts", strconv.Itoa(c.cfg.Hosts)}, c.cfg.Args...)
+	if c.cfg.Metas > 0 {
+		args = append(args, "--meta-nodes", strconv.Itoa(c.cfg.Metas))
+	}
 	// cairn writes its nodes' logs to the same directory and ignores other files there.
 	if err := os.MkdirAll(filepath.Join(c.cfg.Dir, "log"), 0o700); err != nil {
 		return fmt.Errorf("cannot create the cluster's log directory: %w", err)
@@ -138,7 +178,15 @@ func (c *Cluster) Down() error {
 
 // Close stops the cluster, and removes the directory if Start created it.
 func (c *Cluster) Close() error {
-	return errors.Join(c.Down(), c.removeDir())
+	err := c.Down()
+	for _, d := range c.system {
+		err = errors.Join(err, d.Close())
+	}
+	if c.hub != nil {
+		err = errors.Join(err, c.hub.Close())
+	}
+	c.system, c.hub = nil, nil
+	return errors.Join(err, c.removeDir())
 }
 
 func (c *Cluster) removeDir() error {

@@ -1,184 +1,119 @@
-// This file implements fault.Cluster and other ways to kill the cluster's processes.
+// This file implements fault.Breaker, which has the faults beyond those of single processes.
 
 package cluster
 
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
-	"sort"
-	"strconv"
-	"strings"
-	"syscall"
-	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-var _ fault.Cluster = (*Cluster)(nil)
+var (
+	_ fault.Breaker   = (*Cluster)(nil)
+	_ fault.Gatewayed = (*Cluster)(nil)
+)
 
-// nodes accesses the processes through their pid and hold files.
-func (c *Cluster) nodes() fault.Processes {
-	if c.cfg.Builds {
-		return fault.Processes{Dir: c.cfg.Dir}
-	}
-	return fault.Processes{Dir: c.cfg.Dir, Exe: c.cfg.Bin}
-}
-
-// Names lists the nodes of a kind in order, running or not. It uses the nodes' directories, because
-// a pid file disappears with its process.
-func (c *Cluster) Names(kind string) []string {
-	dirs, err := filepath.Glob(filepath.Join(c.cfg.Dir, kind+"-*"))
-	if err != nil {
-		return nil // Glob fails only for a malformed pattern
-	}
-	var out []string
-	for _, d := range dirs {
-		out = append(out, filepath.Base(d))
-	}
-	sort.Strings(out)
-	return out
-}
-
-// Kill sends SIGKILL to a node's process and returns when it is gone. The supervisor restarts it at
-// once unless it is held.
-func (c *Cluster) Kill(name string) error { return c.nodes().Kill(name) }
-
-// Restart stops a node's process gracefully. The supervisor restarts it at once unless it is held.
-func (c *Cluster) Restart(name string) error { return c.nodes().Stop(name, stopMaxWait) }
-
-// Pause stops a node's process and returns after resuming it, d later.
-func (c *Cluster) Pause(name string, d time.Duration) error { return c.nodes().Pause(name, d) }
-
-// Hold prevents a node from being restarted when it dies.
-func (c *Cluster) Hold(name string) error { return c.nodes().Hold(name) }
-
-// Release ends a Hold.
-func (c *Cluster) Release(name string) error { return c.nodes().Release(name) }
-
-// MetaLeader returns the name of the metadata leader. It returns Unavailable if there is none or
-// the query fails.
-func (c *Cluster) MetaLeader() (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), commandMaxWait)
-	defer cancel()
-	nodes, err := c.MetaNodes(ctx)
-	if err != nil {
-		return "", status.Errorf(status.Unavailable, "cannot determine the metadata leader: %w", err)
-	}
-	for _, n := range nodes {
-		if n.Leader {
-			return n.ID, nil
-		}
-	}
-	return "", status.Errorf(status.Unavailable, "the metadata nodes have no leader")
-}
-
-// KillMachines kills all processes of the named hosts or metadata nodes at once, including their
-// fencing agents and guests. Nodes that are not held are restarted.
-func (c *Cluster) KillMachines(names ...string) error {
-	all, err := c.processes()
+// Inject plays Config.Faults, and returns when they or ctx have ended and all are undone. log may be nil.
+func (c *Cluster) Inject(ctx context.Context, log func(fault.Done)) error {
+	targets := map[string][]string{fault.KindHost: c.Names(fault.KindHost), fault.KindMeta: c.Names(fault.KindMeta)}
+	s, err := fault.NewScheduler(c.cfg.Faults, c.cfg.Seed, targets)
 	if err != nil {
 		return err
 	}
-	for _, p := range all {
-		if !slices.ContainsFunc(names, func(name string) bool { return hasPath(p.args, filepath.Join(c.cfg.Dir, name)) }) {
-			continue
-		}
-		if err := kill(p.pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-			return err
-		}
-	}
-	return nil
+	return fault.Run(ctx, fault.Config{Scheduler: s, Cluster: c, Log: log})
 }
 
-// MachinesOf lists the hosts that run a QEMU process for the VM.
-func (c *Cluster) MachinesOf(vm string) (hosts []string, err error) {
-	all, err := c.processes()
-	for _, host := range c.Names(fault.KindHost) {
-		if slices.ContainsFunc(all, func(p process) bool {
-			return hasPath(p.args, "guest="+vm) && hasPath(p.args, filepath.Join(c.cfg.Dir, host))
-		}) {
-			hosts = append(hosts, host)
-		}
+// Break injects a fault into the named node. The faults steal and move hit every attached volume, and
+// idle has no effect, because the load is the caller's.
+func (c *Cluster) Break(ctx context.Context, a fault.Action, name string) (undo func() error, err error) {
+	if name == fault.All {
+		return nil, c.breakAll(ctx, a)
 	}
-	return hosts, err
+	switch a.Do {
+	case fault.Restart:
+		return nil, c.Restart(name)
+	case fault.Lose:
+		return c.takeDown(name)
+	case fault.NoFiles:
+		return c.denyFiles(name)
+	case fault.Steal, fault.Move:
+		return nil, c.reattach(ctx, a.Do, name)
+	case fault.Idle:
+		return nil, status.Errorf(status.Unavailable, "the cluster has no load of its own")
+	}
+	if err := c.isolated(a.Do); err != nil {
+		return nil, err
+	}
+	switch a.Do {
+	case fault.Unplug:
+		return nil, c.unplug(ctx, name)
+	case fault.Upgrade:
+		return nil, c.upgrade(name)
+	case fault.Skew:
+		return nil, c.skew(name, a.How)
+	case fault.Wipe:
+		return nil, c.wipe(ctx, name)
+	case fault.Rollback:
+		return c.rollback(name, a.How == "machine")
+	case fault.Full, fault.Slow, fault.SlowSync, fault.SlowRead, fault.Hang, fault.Unreadable, fault.Fail, fault.Flip, fault.Forget, fault.Misplace:
+		return c.breakDisk(a, name)
+	case fault.SystemFull, fault.SystemSlow, fault.SystemReadOnly:
+		return c.breakSystemDisk(ctx, a, name)
+	}
+	return c.breakNetwork(a, name)
 }
 
-// KillAll holds every node, kills all of them at about the same instant, and returns when they are
-// gone. No node survives to react, as if all processes of a machine had died together.
-func (c *Cluster) KillAll() error {
+func (c *Cluster) breakAll(ctx context.Context, a fault.Action) error {
 	names := append(c.Names(fault.KindHost), c.Names(fault.KindMeta)...)
-	for _, name := range names {
-		if err := c.Hold(name); err != nil {
-			return err
-		}
+	switch a.Do {
+	case fault.Kill:
+		return c.KillAtOnce(names...)
+	case fault.Pause:
+		return together.Do(names, func(name string) error { return c.Pause(name, a.For) })
+	case fault.Unplug:
+		return c.unplug(ctx, names...)
 	}
-	return c.KillAtOnce(names...)
+	return status.Errorf(status.Unsupported, "%v: the target all supports only kill, pause and unplug", a)
 }
 
-// KillAtOnce kills nodes at about the same instant. It ignores nodes that are already down.
-func (c *Cluster) KillAtOnce(names ...string) error {
-	return together.Do(names, func(name string) error {
-		if err := c.Kill(name); !errors.Is(err, status.NotFound) {
-			return err
-		}
-		return nil
-	})
+func (c *Cluster) unplug(ctx context.Context, names ...string) error {
+	on, err := c.CutPower(ctx, names...)
+	return errors.Join(err, on())
 }
 
-// ReleaseAll ends every Hold.
-func (c *Cluster) ReleaseAll() error {
-	var errs []error
-	for _, name := range append(c.Names(fault.KindMeta), c.Names(fault.KindHost)...) {
-		errs = append(errs, c.Release(name))
+// attached lists the attached volumes. It returns Unavailable if there are none, or the query fails.
+func (c *Cluster) attached(ctx context.Context) ([]Volume, error) {
+	all, err := c.Volumes(ctx)
+	if err != nil {
+		return nil, status.Errorf(status.Unavailable, "cannot list the volumes: %w", err)
 	}
-	return errors.Join(errs...)
+	if all = slices.DeleteFunc(all, func(v Volume) bool { return v.Holder == "" }); len(all) == 0 {
+		return nil, status.Errorf(status.Unavailable, "no volume is attached")
+	}
+	return all, nil
 }
 
-// Pid returns the pid in the pid file of a node or fencing agent, or NotFound if there is none. The
-// file may briefly outlive its process.
-func (c *Cluster) Pid(name string) (int, error) {
-	b, err := os.ReadFile(filepath.Join(c.cfg.Dir, "run", name+".pid"))
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return 0, fmt.Errorf("cannot read the pid of %s: %w", name, err)
+// Gateway returns the host that serves the first attached volume.
+func (c *Cluster) Gateway() (string, error) {
+	all, err := c.attached(context.Background())
+	if err != nil {
+		return "", err
 	}
-	pid, err := strconv.Atoi(strings.TrimSpace(string(b)))
-	if err != nil || pid <= 0 { // the file is missing or being written
-		return 0, status.Errorf(status.NotFound, "%s is not running", name)
-	}
-	return pid, nil
+	return all[0].Holder, nil
 }
 
-// Signal sends a signal to the named nodes or fencing agents, in order, and does not wait.
-func (c *Cluster) Signal(sig syscall.Signal, names ...string) error {
-	for _, name := range names {
-		pid, err := c.Pid(name)
-		if err != nil {
-			return err
-		}
-		if err := kill(pid, sig); err != nil {
-			return fmt.Errorf("%s: %w", name, err)
+// reattach moves the attached volumes to a host, by handover or by takeover.
+func (c *Cluster) reattach(ctx context.Context, do fault.Verb, host string) error {
+	how := map[fault.Verb]string{fault.Move: "--hand-over", fault.Steal: "--takeover"}[do]
+	all, err := c.attached(ctx)
+	for _, v := range all {
+		if _, err := c.Cairn(ctx, "volume", "attach", v.Name, "--host", host, how, "--force"); err != nil {
+			return status.Errorf(status.Unavailable, "volume %s was not moved: %w", v.Name, err) // the target may be down
 		}
 	}
-	return nil
-}
-
-// Pids returns the pids of `cairn up` and of the running nodes, in that order.
-func (c *Cluster) Pids() ([]int, error) {
-	pids := []int{c.up.Pid()}
-	for _, name := range append(c.Names(fault.KindMeta), c.Names(fault.KindHost)...) {
-		pid, err := c.Pid(name)
-		if err != nil && !errors.Is(err, status.NotFound) {
-			return nil, err
-		}
-		if err == nil && hasPath(arguments(pid), filepath.Join(c.cfg.Dir, name)) {
-			pids = append(pids, pid)
-		}
-	}
-	return pids, nil
+	return err
 }

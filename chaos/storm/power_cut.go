@@ -1,4 +1,4 @@
-// This file simulates power cuts of one host or of the whole cluster.
+// This file checks what the clients have after a power cut of one host or of the whole cluster.
 
 package storm
 
@@ -6,35 +6,13 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/status"
 )
-
-// cachedFor is how long a disk holds writes in its volatile cache before the power cut.
-const cachedFor = 1200 * time.Millisecond
-
-// cutPower powers machines off. The hosts' disks first cache writes for a while, and most of those
-// are lost with the process. Each host gets a new boot ID. The machines stay off until on is
-// called.
-func (r *rig) cutPower(ctx context.Context, hosts, metas []string) (on func() error, err error) {
-	var undos []func() error
-	for _, host := range hosts {
-		undo, derr := r.disks.Add(host, "write tears")
-		undos, err = append(undos, undo), errors.Join(err, derr)
-	}
-	_ = linux.Sleep(ctx, cachedFor) // if the run ends, the power is cut at once
-	on, derr := r.takeDown(append(hosts, metas...)...)
-	for i, undo := range undos { // not earlier, or a host starting meanwhile would see its next boot ID
-		err = errors.Join(err, undo(), newBoot(r.run(), hosts[i]))
-	}
-	return on, errors.Join(err, derr)
-}
 
 // fatal fails the round with an error from a power cut. Whatever its kind, such an error does not
 // mean that the fault had no effect.
@@ -60,7 +38,7 @@ func (r *rig) unplug(ctx context.Context, host string) error {
 	if copies := r.round.cfg.Scenario.Copies; copies == 1 || copies == 2 && r.hasOnlyReplica(ctx, host) {
 		return r.unplugAlone(ctx, host)
 	}
-	on, err := r.cutPower(ctx, []string{host}, nil)
+	on, err := r.CutPower(ctx, host)
 	return errors.Join(err, on())
 }
 
@@ -72,7 +50,7 @@ func (r *rig) unplugAlone(ctx context.Context, host string) error {
 	defer c.power.Unlock()
 	c.lossesBegun.Add(1)
 	defer c.lossesEnded.Add(1)
-	on, err := r.cutPower(ctx, []string{host}, nil)
+	on, err := r.CutPower(ctx, host)
 	ctx = context.WithoutCancel(ctx) // the checks must finish even if the round ends
 	c.hush()
 	if err = errors.Join(err, on(), c.halt()); err != nil {
@@ -102,7 +80,7 @@ func (r *rig) blackout(ctx context.Context) error {
 	c, metas := r.round.clients, r.Names(fault.KindMeta)
 	c.power.Lock()
 	defer c.power.Unlock()
-	on, err := r.cutPower(ctx, r.Names(fault.KindHost), metas)
+	on, err := r.CutPower(ctx, append(r.Names(fault.KindHost), metas...)...)
 	ctx = context.WithoutCancel(ctx) // the checks must finish even if the round ends
 	if err = errors.Join(err, c.halt(), together.Do(metas, r.Release)); err == nil {
 		err = r.round.judgeCopies(ctx)

@@ -94,7 +94,7 @@ func (r *rig) peek(v *pb.Volume, chunks []*pb.Chunk, host string, base, blocks u
 				Block: ids.Block(at % v.ChunkBytes / check.BlockBytes), Count: 1, Into: content[at-base:][:check.BlockBytes]})
 		}
 	}
-	files, err := r.files(host)
+	files, err := r.StoreFiles(host)
 	if err != nil || len(files) != 1 {
 		return nil, nil, errors.Join(err, fmt.Errorf("%s has %d stores, expected one", host, len(files)))
 	}

@@ -7,8 +7,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/storm/report"
 )
@@ -38,13 +40,22 @@ func (r *rig) heal(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
 	err := r.WaitInSync(ctx, r.volume())
-	if err == nil && r.system != nil {
+	if err == nil && r.systemDisks {
 		err = r.awaitMetaNodes(ctx)
 	}
 	if err != nil {
 		return broken{"P5", fmt.Errorf("service did not recover automatically: %w", err)}
 	}
 	return nil
+}
+
+// awaitMetaNodes waits until every metadata node works. Clients would not notice one that stays away.
+func (r *rig) awaitMetaNodes(ctx context.Context) error {
+	return r.Await(ctx, "all metadata nodes work", func(ctx context.Context) (bool, string, error) {
+		nodes, err := r.MetaNodes(ctx)
+		away := slices.ContainsFunc(nodes, func(n cluster.MetaNode) bool { return n.State != "leader" && n.State != "follower" })
+		return !away, fmt.Sprintf("%+v", nodes), err
+	})
 }
 
 // serveBy moves the volume to a host gracefully, while no client uses it. It retries, because a
@@ -127,7 +138,7 @@ func (r *rig) verify(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
-	stores, err := r.stores(ctx, "")
+	stores, err := r.Stores(ctx, "")
 	if err != nil {
 		return err
 	}
@@ -194,7 +205,7 @@ func (p *play) credit(hosts int) {
 // replaceCorruptDisks replaces the disks with injected corruption, which may be permanent.
 func (s *storm) replaceCorruptDisks(ctx context.Context) error {
 	for _, host := range s.rig.repair.take() {
-		if err := s.rig.wipe(ctx, host); err != nil {
+		if _, err := s.rig.Break(ctx, fault.Action{Do: fault.Wipe}, host); err != nil {
 			return fmt.Errorf("cannot replace the disks of %s: %w", host, err)
 		}
 		if err := s.rig.heal(ctx); err != nil {

@@ -2,7 +2,7 @@
 // held. It implements `cairn chaos run`.
 //
 // A run consists of rounds, each with load and faults, recovery, and checks. This package provides
-// the cluster with its failing networks, disks and power, and the client loads. Packages
+// the client loads, and chaos/cluster the cluster with its faults. Packages
 // chaos/storm/scenario and chaos/fault define the schedule, chaos/check verifies histories, and
 // chaos/storm/report presents the result.
 package storm
@@ -14,19 +14,14 @@ import (
 	"io"
 	"math"
 	"path/filepath"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/rig/cell"
 	"github.com/cairnstore/cairn/chaos/rig/guest"
 	"github.com/cairnstore/cairn/chaos/storm/remote"
 	"github.com/cairnstore/cairn/chaos/storm/report"
 	"github.com/cairnstore/cairn/chaos/storm/scenario"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 const (
@@ -86,7 +81,7 @@ func Run(ctx context.Context, cfg Config) (_ *report.Report, err error) {
 	if s.rounds, err = cfg.Scenario.Rounds(); err != nil {
 		return nil, err
 	}
-	if err := s.possible(); err != nil {
+	if err := cfg.Check(); err != nil {
 		return nil, err
 	}
 	dir, leave, err := runDir(cfg.Dir)
@@ -134,69 +129,19 @@ func (s *storm) play(ctx context.Context) error {
 	return nil
 }
 
-// possible rejects configurations that cannot run here, before anything starts.
-func (s *storm) possible() error {
-	if s.cfg.Round < 0 || s.cfg.Rate < 0 {
-		return status.Errorf(status.Invalid, "--round and --rate must be at least 1")
-	}
-	if s.cfg.Round > 0 && s.cfg.Dir != "" {
-		return status.Errorf(status.Invalid, "--round plays one round on a new cluster: omit --continue")
-	}
-	if s.cfg.Remote != nil && s.cfg.Dir != "" {
-		return status.Errorf(status.Invalid, "only a run that starts its own cluster can be continued: omit --continue")
-	}
-	if err := s.disksPossible(); err != nil {
-		return err
-	}
-	for _, sc := range s.rounds {
-		if s.cfg.Remote != nil {
-			if err := possibleOnRemote(sc); err != nil {
-				return err
-			}
-			continue
-		}
-		if slices.ContainsFunc(sc.Script.Rules, func(r fault.Rule) bool { return strings.HasPrefix(r.Target, fault.KindSpine) }) {
-			return status.Errorf(status.Invalid, "%s has spine faults: start `cairn net lab up`, and pass its directory with --lab", sc.Name)
-		}
-		if sc.NeedsCell() && !cell.Inside() {
-			return status.Errorf(status.Unsupported, "%s has network, disk or power faults, which need private namespaces: run it with `cairn chaos run`", sc.Name)
-		}
-		names, nodes := map[string][]string{}, nodeNames(s.cfg.Scenario.Hosts, s.cfg.Scenario.Metas)
-		for _, name := range nodes {
-			kind, _, _ := strings.Cut(name, "-")
-			names[kind] = append(names[kind], name)
-		}
-		if _, err := fault.NewScheduler(sc.Script, s.cfg.Seed, names); err != nil {
-			return err
-		}
-		for _, r := range sc.Script.Rules {
-			if r.Do == "upgrade" && s.cfg.Other == "" {
-				return status.Errorf(status.Invalid, "%s restarts nodes with another build: pass its binary with --other", sc.Name)
-			}
-			if r.Do == fault.Cut && namesOthers(r.How) && !slices.ContainsFunc(nodes, func(n string) bool { return isOf(n, r.How) }) {
-				return status.Errorf(status.Invalid, "%q: the cluster has no %s", r, r.How)
-			}
-		}
-		if _, ok := sc.Has("protocol"); ok && (sc.Does(dataLossFaults...) || sc.Does(fault.Wipe)) {
-			return status.Errorf(status.Invalid, "%s combines the protocol load, which expects stores to keep what they acknowledge, with disk "+
-				"corruption, errors or replacement: run them separately", sc.Name)
-		}
-	}
-	return nil
-}
-
 // newRig starts the cluster or connects to a remote one.
 func (s *storm) newRig(ctx context.Context, dir string) (*rig, error) {
 	if s.cfg.Remote != nil {
 		return reachRig(ctx, *s.cfg.Remote, dir)
 	}
-	sc, size := s.cfg.Scenario, storeSize
+	cfg, size := s.cfg.clusterFor(s.rounds...), storeSize
 	for _, r := range s.rounds {
 		if _, ok := r.Has("guest"); ok {
 			size = largeStore
 		}
 	}
-	return startRig(ctx, cluster.Config{Bin: s.cfg.Bin, Dir: dir, Hosts: sc.Hosts, Args: []string{"--store-size", size}}, sc.Metas, s.cfg.Other, s.cfg.Seed)
+	cfg.Dir, cfg.Args = dir, []string{"--store-size", size}
+	return startRig(ctx, cfg)
 }
 
 // begin sets up the cluster and the volume.
@@ -213,9 +158,6 @@ func (s *storm) begin(ctx context.Context, dir string) (err error) {
 		if _, err := fault.NewScheduler(sc.Script, s.cfg.Seed, s.rig.targets()); err != nil {
 			return err
 		}
-	}
-	if err := s.rig.setUpDisks(ctx, s.cfg.Scenario.Disks, s.breaksSystemDisks()); err != nil {
-		return err
 	}
 	if _, err := s.rig.ShowVolume(ctx, s.rig.volume()); err != nil { // a continued run already has it
 		sc := s.cfg.Scenario

@@ -96,18 +96,15 @@ func TestImpossibleDisksAreRefused(t *testing.T) {
 		{"then system-full meta 1s", Config{Remote: &remote.Config{}}, "disks of a running cluster"},
 		{"play crashes system-disk", Config{Dir: "kept"}, "omit --continue"},
 		{"then system-slow host 1s", Config{}, "need the program nbdfuse"},
+		{"then cut host 1s", Config{}, "need the program"},
 	} {
 		t.Setenv("PATH", t.TempDir())
 		sc, err := scenario.Parse("x", c.text)
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := &storm{cfg: c.cfg}
-		s.cfg.Scenario = sc
-		if s.rounds, err = sc.Rounds(); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.possible(); err == nil || !strings.Contains(err.Error(), c.says) {
+		c.cfg.Scenario = sc
+		if err := c.cfg.Check(); err == nil || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%q: got %v, want %q", c.text, err, c.says)
 		}
 	}

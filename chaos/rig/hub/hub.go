@@ -74,6 +74,19 @@ type Hub struct {
 	rng  *rand.Rand
 }
 
+// Available returns why this machine cannot have a hub, or the machines that it connects.
+func Available() error {
+	for _, program := range []string{nft(), "nsenter", "unshare"} {
+		if _, err := exec.LookPath(program); err != nil {
+			return status.Errorf(status.Unsupported, "faults of networks, disks and power need the program %s: install it", program)
+		}
+	}
+	if err := unix.Access("/dev/net/tun", unix.R_OK|unix.W_OK); err != nil {
+		return status.Errorf(status.Unsupported, "faults of networks, disks and power need /dev/net/tun: %w", err)
+	}
+	return nil
+}
+
 // New creates a network with the named nodes.
 func New(names []string, seed uint64) (*Hub, error) {
 	bell, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
@@ -181,7 +194,9 @@ func (n *Node) route(owners []string) error {
 	if len(n.Ports) > 0 {
 		own = "ip daddr 127.0.0.1 tcp dport { " + strings.Join(n.Ports, ", ") + " } accept\n"
 	}
-	rules := fmt.Sprintf(`table ip hub {
+	rules := fmt.Sprintf(`table ip hub
+delete table ip hub
+table ip hub {
  chain out {
   type nat hook output priority -100;
   %sip daddr 127.0.0.1 dnat to tcp dport map { %s }
@@ -196,16 +211,20 @@ func (n *Node) route(owners []string) error {
  }
 }
 `, own, strings.Join(owners, ", "), card, n.addr, card)
-	cmd := exec.Command("nft", "-f", "-")
-	cmd.Env = append(os.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
-	if path, err := exec.LookPath("/usr/sbin/nft"); err == nil {
-		cmd.Path, cmd.Err = path, nil
-	}
+	cmd := exec.Command(nft(), "-f", "-")
 	cmd.Stdin = strings.NewReader(rules)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("cannot set up the network of %s: nft: %w: %s", n.Name, err, strings.TrimSpace(string(out)))
 	}
 	return nil
+}
+
+// nft returns that program. An ordinary user's path lacks its directory.
+func nft() string {
+	if path, err := exec.LookPath("/usr/sbin/nft"); err == nil {
+		return path
+	}
+	return "nft"
 }
 
 // Namespace returns the path of a node's network namespace for nsenter(1) and setns(2). It is valid

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -47,13 +48,7 @@ type Scenario struct {
 	Script    fault.Script
 	InTurn    bool // the rules have no times; each waits for the previous one
 	Again     bool // the rules repeat until the time is up
-	Disks     Disks
-}
-
-// Disks describes the disks of all stores, for the whole run.
-type Disks struct {
-	Used      bool // they start full of old data
-	NoDiscard bool // they keep discarded data
+	Disks     cluster.Disks
 }
 
 // Load is one kind of client.
@@ -301,12 +296,4 @@ func (s *Scenario) Has(kind string) (Load, bool) {
 // Does reports whether the scenario uses any of these faults.
 func (s *Scenario) Does(verbs ...fault.Verb) bool {
 	return slices.ContainsFunc(s.Script.Rules, func(r fault.Rule) bool { return slices.Contains(verbs, r.Do) })
-}
-
-// NeedsCell reports whether the scenario has faults that need the private networks, disks and boot
-// IDs of a cell (see chaos/rig/cell).
-func (s *Scenario) NeedsCell() bool {
-	return len(s.Play) > 0 || s.Disks != Disks{} || slices.ContainsFunc(s.Script.Rules, func(r fault.Rule) bool {
-		return !slices.Contains([]fault.Verb{fault.Kill, fault.Pause, fault.Hold, fault.Restart, fault.Lose, fault.Steal, fault.Move, fault.Idle, fault.NoFiles}, r.Do)
-	})
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -54,7 +55,7 @@ for 90s
 	if s.Question != "Is my cluster ready?" || s.Hosts != 4 || s.Metas != 3 || s.Bytes != 1<<30 || s.Copies != 2 || len(s.Check) != 2 || s.Ops != 20 || s.Faults != 2 || s.For != 90*time.Second {
 		t.Errorf("%+v", s)
 	}
-	if l, ok := s.Has("blocks"); !ok || l.Rate != 500 || len(s.Loads) != 2 || len(s.Script.Rules) != 2 || s.Script.Keep["host"] != 3 || !s.NeedsCell() {
+	if l, ok := s.Has("blocks"); !ok || l.Rate != 500 || len(s.Loads) != 2 || len(s.Script.Rules) != 2 || s.Script.Keep["host"] != 3 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -70,7 +71,7 @@ func TestParseSequentialFaults(t *testing.T) {
 }
 
 func TestParseDisks(t *testing.T) {
-	for text, want := range map[string]Disks{
+	for text, want := range map[string]cluster.Disks{
 		"":                             {},
 		"disks used":                   {Used: true},
 		"disks no-discard":             {NoDiscard: true},
@@ -78,7 +79,7 @@ func TestParseDisks(t *testing.T) {
 		"disks used\ndisks no-discard": {Used: true, NoDiscard: true},
 	} {
 		s, err := Parse("x", text)
-		if err != nil || s.Disks != want || s.NeedsCell() != (text != "") {
+		if err != nil || s.Disks != want {
 			t.Errorf("%q: %+v, %v", text, s, err)
 		}
 	}

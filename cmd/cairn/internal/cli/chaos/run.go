@@ -13,9 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/lifecycle"
-	"github.com/cairnstore/cairn/chaos/rig/cell"
 	"github.com/cairnstore/cairn/chaos/storm"
 	"github.com/cairnstore/cairn/chaos/storm/remote"
 	"github.com/cairnstore/cairn/chaos/storm/report"
@@ -148,11 +148,7 @@ func enterCell(ctx context.Context, cfg *storm.Config) error {
 	if err := prepareGuest(ctx, cfg); err != nil {
 		return err
 	}
-	in, code, err := cell.Enter(ctx)
-	if !in && err == nil {
-		os.Exit(code) // the child process has done the run and printed its result
-	}
-	if cfg.Scenario.NeedsCell() {
+	if err := cluster.Isolate(ctx); cfg.NeedsIsolation() {
 		return err
 	}
 	return nil

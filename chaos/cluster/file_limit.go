@@ -1,4 +1,4 @@
-package storm
+package cluster
 
 import (
 	"errors"
@@ -13,8 +13,8 @@ import (
 const standardFiles = 3
 
 // denyFiles keeps a node's process from opening anything until undo is called, or until it restarts.
-func (r *rig) denyFiles(name string) (undo func() error, err error) {
-	pid, err := r.Pid(name)
+func (c *Cluster) denyFiles(name string) (undo func() error, err error) {
+	pid, err := c.Pid(name)
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +28,7 @@ func (r *rig) denyFiles(name string) (undo func() error, err error) {
 		return nil, fmt.Errorf("cannot limit the open files of %s: %w", name, err)
 	}
 	return func() error {
-		if now, err := r.Pid(name); errors.Is(err, status.NotFound) || err == nil && now != pid {
+		if now, err := c.Pid(name); errors.Is(err, status.NotFound) || err == nil && now != pid {
 			return nil
 		}
 		if err := unix.Prlimit(pid, unix.RLIMIT_NOFILE, &usual, nil); err != nil && !errors.Is(err, unix.ESRCH) {

@@ -1,0 +1,68 @@
+// This file makes the disks of stores and the system disks of nodes fail.
+
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cairnstore/cairn/chaos/fault"
+)
+
+// breakDisk injects a fault into a host's disks. Silent corruption may be permanent.
+func (c *Cluster) breakDisk(a fault.Action, name string) (undo func() error, err error) {
+	if undo, err = c.disks.Add(name, diskRuleOf(a)); err != nil {
+		return nil, err
+	}
+	if a.Do == fault.Fail { // a store that saw an I/O error stays offline until its process restarts
+		healthy := undo
+		undo = func() error { return errors.Join(healthy(), c.KillAtOnce(name)) }
+	}
+	return undo, nil
+}
+
+// diskRuleOf returns a disk fault in the syntax of disk.Rules.
+func diskRuleOf(a fault.Action) string {
+	where := ""
+	if from, to, ok := fault.Range(a.How); ok {
+		where = fmt.Sprintf("at %d..%d ", from, to)
+	}
+	return map[fault.Verb]string{
+		fault.Full:       "allocate fails ENOSPC",
+		fault.Slow:       "any slow " + cmp.Or(a.How, "20ms"),
+		fault.SlowSync:   "sync slow " + cmp.Or(a.How, "300ms"),
+		fault.SlowRead:   "read slow " + cmp.Or(a.How, "100ms"),
+		fault.Hang:       cmp.Or(a.How, "any") + " hangs",
+		fault.Unreadable: "read " + where + "fails EIO",
+		fault.Fail:       cmp.Or(a.How, "write") + " fails EIO",
+		fault.Flip:       "write " + cmp.Or(a.How, "1%") + " flips 35000",
+		fault.Forget:     "write " + cmp.Or(a.How, "1%") + " lost",
+		fault.Misplace:   "write " + cmp.Or(a.How, "1%") + " misdirected 256K",
+	}[a.Do]
+}
+
+// breakSystemDisk injects a fault into the disk that holds a node's directory.
+func (c *Cluster) breakSystemDisk(ctx context.Context, a fault.Action, name string) (undo func() error, err error) {
+	d := c.system[name]
+	switch a.Do {
+	case fault.SystemFull:
+		leave, _ := fault.Size(cmp.Or(a.How, "0"))
+		return d.Fill(leave)
+	case fault.SystemSlow:
+		latency, _ := time.ParseDuration(cmp.Or(a.How, "50ms")) // the script parser has validated it
+		return d.Slow(latency), nil
+	}
+	if err := d.MakeReadOnly(); err != nil {
+		return nil, err
+	}
+	return func() error {
+		on, err := c.takeDown(name)
+		if err == nil {
+			err = d.Remount(context.WithoutCancel(ctx))
+		}
+		return errors.Join(err, on())
+	}, nil
+}

@@ -1,0 +1,162 @@
+// This file replaces a host's disks with empty ones or with earlier copies.
+
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Store is a row of `cairn store ls`.
+type Store struct {
+	ID      string `json:"id"`
+	Host    string `json:"host"`
+	State   string `json:"state"`
+	Retired bool   `json:"retired"`
+}
+
+// Stores lists the stores of a host, or of all hosts if host is "".
+func (c *Cluster) Stores(ctx context.Context, host string) (out []Store, err error) {
+	if err := c.Query(ctx, &out, "store", "ls"); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(out, func(s Store) bool { return host != "" && s.Host != host }), nil
+}
+
+// StoreFiles lists the files of a host's stores.
+func (c *Cluster) StoreFiles(host string) ([]string, error) {
+	return filepath.Glob(filepath.Join(c.Dir(), host, "store-[0-9]*"))
+}
+
+// wipe replaces a host's disks with empty ones, as an administrator would.
+func (c *Cluster) wipe(ctx context.Context, host string) error {
+	old, err := c.Stores(ctx, host)
+	if err != nil {
+		return status.Errorf(status.Unavailable, "cannot list its stores: %w", err)
+	}
+	var files []string
+	err = c.stopped(host, func() (err error) {
+		files, err = c.StoreFiles(host)
+		for _, f := range files {
+			err = errors.Join(err, os.Remove(f))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx)
+	if err := c.format(ctx, host, files); err != nil {
+		return err
+	}
+	if c.cfg.Disks.Used || c.system != nil {
+		if err := c.stopped(host, func() error { return c.setUpStores(host) }); err != nil {
+			return err
+		}
+	}
+	return c.forget(ctx, host, old)
+}
+
+// format has a host create new stores in place of the removed ones.
+func (c *Cluster) format(ctx context.Context, host string, files []string) error {
+	ctx, cancel := context.WithTimeout(ctx, repairMaxWait)
+	defer cancel()
+	for _, f := range files {
+		err := c.Await(ctx, f+" is a new store", func(ctx context.Context) (bool, string, error) {
+			if _, err := os.Stat(f); err == nil { // a reply was lost
+				return true, "", nil
+			}
+			_, err := c.Cairn(ctx, "store", "format", f, "--host", host)
+			return err == nil, "", err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stopped calls do while a host is stopped.
+func (c *Cluster) stopped(host string, do func() error) error {
+	if err := c.Hold(host); err != nil {
+		return err
+	}
+	err := c.Restart(host)
+	if errors.Is(err, status.NotFound) {
+		err = nil // already down
+	}
+	if err == nil {
+		err = do()
+	}
+	return errors.Join(err, c.Release(host))
+}
+
+// forget removes the replaced stores from the cluster once the new ones have registered.
+func (c *Cluster) forget(ctx context.Context, host string, old []Store) error {
+	ctx, cancel := context.WithTimeout(ctx, repairMaxWait)
+	defer cancel()
+	was := func(s Store) bool {
+		return slices.ContainsFunc(old, func(o Store) bool { return o.ID == s.ID })
+	}
+	err := c.Await(ctx, host+" has new stores", func(ctx context.Context) (bool, string, error) {
+		now, err := c.Stores(ctx, host)
+		return len(now) >= 2*len(old), fmt.Sprintf("%+v", now), err
+	})
+	for _, s := range old {
+		if err != nil || !was(s) {
+			return err
+		}
+		for _, do := range []string{"retire", "rm"} {
+			err = errors.Join(err, c.Await(ctx, "store "+s.ID+" is gone", func(ctx context.Context) (bool, string, error) {
+				_, err := c.Cairn(ctx, "store", do, s.ID)
+				return err == nil, "", err
+			}))
+		}
+	}
+	return err
+}
+
+// rollback copies a host's disks, and undo restores the copies. An image of the whole machine also
+// includes the index pages and the record by which a host detects an outdated disk.
+func (c *Cluster) rollback(host string, machine bool) (undo func() error, err error) {
+	kinds := []string{"store"}
+	if machine {
+		kinds = append(kinds, "pages", "seen")
+	}
+	var saved []string
+	err = c.stopped(host, func() (err error) {
+		for _, kind := range kinds {
+			files, gerr := filepath.Glob(filepath.Join(c.Dir(), host, kind+"-[0-9]*"))
+			saved, err = append(saved, files...), errors.Join(err, gerr)
+		}
+		for i, f := range saved {
+			if target, linkErr := os.Readlink(f); linkErr == nil { // a store that is kept off the system disk
+				saved[i] = target
+			}
+			err = errors.Join(err, copySparse(saved[i], saved[i]+".old"))
+		}
+		return err
+	})
+	return func() error {
+		return c.stopped(host, func() (err error) {
+			for _, f := range saved {
+				err = errors.Join(err, os.RemoveAll(f), os.Rename(f+".old", f))
+			}
+			return err
+		})
+	}, err
+}
+
+func copySparse(from, to string) error {
+	if out, err := exec.Command("cp", "--archive", "--sparse=always", from, to).CombinedOutput(); err != nil {
+		return fmt.Errorf("cp %s %s: %w: %s", from, to, err, out)
+	}
+	return nil
+}
