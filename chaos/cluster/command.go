@@ -264,7 +264,7 @@ func (c *Cluster) InSync(ctx context.Context, name string) (bool, string, error)
 	if err != nil {
 		return false, "", err
 	}
-	ok := len(v.Members) >= v.Replicas
+	ok := len(v.Members) >= v.Replicas || len(v.Members) == 0 && v.AllocatedBytes == 0 // it gets them with its first write
 	for _, m := range v.Members {
 		ok = ok && m.InSync && m.State == "in-sync"
 	}

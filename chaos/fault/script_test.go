@@ -2,6 +2,7 @@ package fault
 
 import (
 	"errors"
+	"os"
 	"reflect"
 	"strings"
 	"testing"
@@ -126,4 +127,16 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("%q is %+v, whose text %q is %+v, %v", text, s, s, again, err)
 		}
 	})
+}
+
+func TestReferenceListsEveryFault(t *testing.T) {
+	page, err := os.ReadFile("../../docs/reference/chaos.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, u := range Usages() {
+		if row := "| `" + u.String() + "` | " + u.Means + " |"; !strings.Contains(string(page), row) {
+			t.Errorf("the page lacks %s", row)
+		}
+	}
 }

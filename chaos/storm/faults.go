@@ -24,10 +24,23 @@ func (r *rig) Break(ctx context.Context, a fault.Action, name string) (undo func
 			return nil, r.fatal(r.blackout(ctx))
 		}
 		return nil, r.fatal(r.unplug(ctx, name))
+	case fault.Lose:
+		down, up := r.workloadOn(name).outage()
+		on, err := r.Cluster.Break(ctx, a, name)
+		down()
+		return func() error { defer up(); return on() }, err
 	case fault.Flip, fault.Forget, fault.Misplace:
 		r.repair.note(name)
 	}
 	return r.Cluster.Break(ctx, a, name)
+}
+
+// workloadOn returns the user's program if it lives on a host, and otherwise nil.
+func (r *rig) workloadOn(host string) *workload {
+	if r.place().host != host {
+		return nil
+	}
+	return r.round.own
 }
 
 // reattach moves the volume to another host, by handover or by takeover.
@@ -43,6 +56,9 @@ func (r *rig) reattach(ctx context.Context, do fault.Verb, name string) error {
 	if do == fault.Move {
 		how = "--hand-over"
 	}
+	down, up := r.round.own.outage() // it starts again on the new host
+	defer up()
+	defer down()
 	if err := r.give(ctx, name, how, "--force"); err != nil {
 		return status.Errorf(status.Unavailable, "the volume was not moved: %s", short(err)) // the target may be down
 	}

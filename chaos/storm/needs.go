@@ -53,6 +53,15 @@ func (cfg Config) Check() error {
 }
 
 func (cfg Config) checkRound(sc *scenario.Scenario) error {
+	own, _ := sc.Has("exec")
+	for _, command := range []string{own.Command, sc.Verify} {
+		if command == "" {
+			continue
+		}
+		if err := checkProgram(command); err != nil {
+			return err
+		}
+	}
 	if cfg.Remote != nil {
 		return possibleOnRemote(sc)
 	}

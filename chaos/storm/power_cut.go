@@ -26,9 +26,11 @@ func (r *rig) fatal(err error) error {
 // hasOnlyReplica reports whether the host has the only in-sync replica according to the metadata.
 // If the query fails it reports false, which leads to the stricter check.
 func (r *rig) hasOnlyReplica(ctx context.Context, host string) bool {
-	v, err := r.ShowVolume(ctx, r.volume())
-	inSync := slices.DeleteFunc(v.Members, func(m cluster.Member) bool { return !m.InSync })
-	return err == nil && len(inSync) == 1 && inSync[0].Host == host
+	return slices.ContainsFunc(r.volumes(), func(name string) bool {
+		v, err := r.ShowVolume(ctx, name)
+		inSync := slices.DeleteFunc(v.Members, func(m cluster.Member) bool { return !m.InSync })
+		return err == nil && len(inSync) == 1 && inSync[0].Host == host
+	})
 }
 
 // unplug cuts a host's power. Clients must not notice, unless the host has the only in-sync replica
@@ -38,7 +40,10 @@ func (r *rig) unplug(ctx context.Context, host string) error {
 	if copies := r.round.cfg.Scenario.Copies; copies == 1 || copies == 2 && r.hasOnlyReplica(ctx, host) {
 		return r.unplugAlone(ctx, host)
 	}
+	down, up := r.workloadOn(host).outage()
+	defer up()
 	on, err := r.CutPower(ctx, host)
+	down()
 	return errors.Join(err, on())
 }
 
@@ -50,7 +55,10 @@ func (r *rig) unplugAlone(ctx context.Context, host string) error {
 	defer c.power.Unlock()
 	c.lossesBegun.Add(1)
 	defer c.lossesEnded.Add(1)
+	down, up := r.round.own.outage() // it may lose writes that it has not flushed, and must not go on
+	defer up()
 	on, err := r.CutPower(ctx, host)
+	down()
 	ctx = context.WithoutCancel(ctx) // the checks must finish even if the round ends
 	c.hush()
 	if err = errors.Join(err, on(), c.halt()); err != nil {
@@ -80,7 +88,10 @@ func (r *rig) blackout(ctx context.Context) error {
 	c, metas := r.round.clients, r.Names(fault.KindMeta)
 	c.power.Lock()
 	defer c.power.Unlock()
+	down, up := r.round.own.outage()
+	defer up()
 	on, err := r.CutPower(ctx, append(r.Names(fault.KindHost), metas...)...)
+	down()
 	ctx = context.WithoutCancel(ctx) // the checks must finish even if the round ends
 	if err = errors.Join(err, c.halt(), together.Do(metas, r.Release)); err == nil {
 		err = r.round.judgeCopies(ctx)

@@ -91,6 +91,14 @@ func (r *rig) breaker() fault.Cluster {
 // volume returns the name of the volume under test.
 func (r *rig) volume() string { return r.prefix + "v" }
 
+// volumes returns that volume, and the one of the user's program while that is in use.
+func (r *rig) volumes() []string {
+	if w := r.round.own; w != nil && !w.ended() {
+		return []string{r.volume(), w.volume}
+	}
+	return []string{r.volume()}
+}
+
 // run returns a directory for sockets and other files of the loads.
 func (r *rig) run() string { return filepath.Join(r.Dir(), "run") }
 

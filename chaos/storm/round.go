@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,7 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	if len(s.rounds) > 1 || n > 1 {
 		fmt.Fprintf(s.cfg.Faults, "# round %d: %s, seed %d\n", n, sc.Name, x.Seed)
 	}
+	fmt.Fprint(s.cfg.Faults, sc.RoundLines(s.cfg.Rate))
 	held := s.state.Held
 	s.state.Round, s.state.Held = n, nil
 	if err := s.save(); err != nil { // lets the next slice detect an interrupted round
@@ -49,6 +51,7 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	if err == nil {
 		err = p.rest(ctx)
 	}
+	x.Output = p.own.halt()
 	halted := p.clients.halt()
 	err = cmp.Or(err, halted)
 	if err == nil {
@@ -81,7 +84,8 @@ type play struct {
 	snaps   *snapshots
 	teller  *teller
 	fio     *fio
-	fleet   []string // the VMs of the vms load
+	own     *workload // nil without the load exec
+	fleet   []string  // the VMs of the vms load
 
 	zeroed atomic.Int64 // number of cold blocks zeroed
 	filled report.Fill  // written only by the fill load until the attack is over
@@ -153,6 +157,9 @@ func (p *play) attack(round context.Context, most time.Duration) error {
 	defer failed(nil)
 	p.clients.fail.Store(&failed)
 	p.clients.start(round)
+	if err := p.startWorkload(round); err != nil {
+		return err
+	}
 	storm, over := context.WithTimeout(ctx, most)
 	defer over()
 	var others sync.WaitGroup
@@ -210,6 +217,9 @@ func (p *play) strike(ctx context.Context, script fault.Script, seed uint64, log
 // A fault that finds no target is retried.
 func (p *play) inTurn(ctx context.Context) error {
 	rules := p.sc.Script.Rules
+	if err := p.own.awaitProgress(ctx); err != nil && ctx.Err() == nil {
+		return err
+	}
 	for i := 0; i < len(rules) || p.sc.Again; i++ {
 		for try, missed := 0, true; missed && try < turnTries; try++ {
 			missed = false
@@ -233,7 +243,7 @@ func (p *play) inTurn(ctx context.Context) error {
 	return nil
 }
 
-// recovered waits until the clients and the guest make progress and all replicas are in sync.
+// recovered waits until the clients, the guest and the program make progress and all replicas are in sync.
 func (p *play) recovered(ctx context.Context) error {
 	if p.teller != nil {
 		for want := p.teller.acked.Load() + minTrades; p.teller.acked.Load() < want; {
@@ -245,12 +255,18 @@ func (p *play) recovered(ctx context.Context) error {
 	if err := p.clients.calm(ctx, turnOps); err != nil {
 		return err
 	}
-	return p.rig.heal(ctx)
+	if err := p.rig.heal(ctx); err != nil {
+		return err
+	}
+	return p.own.awaitProgress(ctx)
 }
 
 // note prints a fault and adds it to the timeline.
 func (p *play) note(d fault.Done) {
 	line := d.String()
+	if fault, timed := strings.CutPrefix(line, "at "+d.At.String()); timed && p.sc.InTurn {
+		line = "then" + fault
+	}
 	fmt.Fprintln(p.cfg.Faults, line)
 	if d.Do == "release" {
 		return // the hold's duration already covers it
@@ -299,6 +315,9 @@ func named(err error) string {
 	return b.guarantee
 }
 
+// shownLines of a failed program's output are printed. The report has more.
+const shownLines = 20
+
 // blame attributes a round's failure to a guarantee, or else to the test setup.
 func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.Failure = err.Error()
@@ -309,6 +328,11 @@ func (s *storm) blame(x *report.Round, err error, h *check.History) {
 		return
 	}
 	s.rep.Guarantee(id).Broken = x.Failure
+	if id == ownGuarantee {
+		lines := strings.SplitAfter(x.Output, "\n")
+		fmt.Fprintf(s.cfg.Talk, "the program's output ends with:\n%s", strings.Join(lines[max(0, len(lines)-shownLines):], ""))
+		return
+	}
 	if s.cfg.History == "" {
 		return
 	}

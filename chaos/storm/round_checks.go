@@ -24,6 +24,9 @@ func (p *play) rest(ctx context.Context) error {
 	if err == nil {
 		err = p.clients.calm(ctx, calmOps)
 	}
+	if err == nil {
+		err = p.own.finish(ctx)
+	}
 	if err == nil && p.teller != nil {
 		if err = p.teller.end(ctx); err != nil {
 			err = broken{"P2", err}
@@ -39,7 +42,12 @@ func (p *play) rest(ctx context.Context) error {
 func (r *rig) heal(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
-	err := r.WaitInSync(ctx, r.volume())
+	var err error
+	for _, name := range r.volumes() {
+		if err == nil {
+			err = r.WaitInSync(ctx, name)
+		}
+	}
 	if err == nil && r.systemDisks {
 		err = r.awaitMetaNodes(ctx)
 	}
@@ -189,6 +197,9 @@ func (p *play) credit(hosts int) {
 		add("P7", p.x.Faults, "faults during which no client saw an error, other than for lack of space")
 	} else {
 		add("P7", p.x.Faults, "faults during which no client saw an error")
+	}
+	if p.own != nil {
+		add(ownGuarantee, p.x.Faults, "faults in rounds whose program and check succeeded")
 	}
 	p.rep.PowerCuts += p.clients.cuts
 	if p.teller != nil {

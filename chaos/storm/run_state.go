@@ -69,7 +69,9 @@ func (s *storm) load(dir string) (err error) {
 	if s.rep.Scenario != s.cfg.Scenario.Name {
 		return status.Errorf(status.Invalid, "the run in %s uses the scenario %s: name that scenario, or use another directory", dir, s.rep.Scenario)
 	}
-	s.rep.Guarantees = append(s.rep.Guarantees, s.newReport().Guarantees[min(len(s.rep.Guarantees), len(scenario.Guarantees)):]...) // an older build knew fewer
+	if len(s.rep.Guarantees) != len(s.newReport().Guarantees) {
+		return status.Errorf(status.Invalid, "the run in %s has other loads than the scenario has now: use another directory", dir)
+	}
 	if s.rep.Verdict == report.Failed {
 		return status.Errorf(status.Invalid, "the run in %s failed (%s) and is kept for analysis: use another directory", dir, s.rep.Why)
 	}
@@ -95,7 +97,7 @@ func (s *storm) newReport() *report.Report {
 	asked := sc.Check
 	switch {
 	case s.cfg.Round > 0:
-		if len(sc.Play) > 0 { // a single round cannot test the guarantees of all rounds
+		if len(s.rounds) > 1 { // a single round cannot test the guarantees of all rounds
 			asked = s.rounds[(s.cfg.Round-1)%len(s.rounds)].Check
 		}
 		r.Replay += fmt.Sprintf(" --round %d", s.cfg.Round)
@@ -104,6 +106,11 @@ func (s *storm) newReport() *report.Report {
 	}
 	for _, p := range scenario.Guarantees {
 		r.Guarantees = append(r.Guarantees, &report.Guarantee{ID: p[0], Says: p[1]})
+	}
+	for i, round := range s.rounds {
+		if _, runs := round.Has("exec"); runs && r.Guarantee(ownGuarantee) == nil && (s.cfg.Round == 0 || i == (s.cfg.Round-1)%len(s.rounds)) {
+			r.Guarantees = append(r.Guarantees, &report.Guarantee{ID: ownGuarantee, Says: "your workload: its program and its check succeed", Asked: true})
+		}
 	}
 	for _, id := range asked {
 		r.Guarantee(id).Asked = true

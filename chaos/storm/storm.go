@@ -26,8 +26,8 @@ import (
 
 const (
 	minVolume  = 128 << 20
-	storeSize  = "512M" // fills several times a minute, so that compaction runs constantly
-	largeStore = "2G"   // for scenarios with a guest, which needs disks too
+	storeSize  = 512 << 20 // fills several times a minute, so that compaction runs constantly
+	largeStore = 2 << 30   // for scenarios with a guest, which needs disks too
 
 	areaBlocks = 2048
 	areaBase   = 64<<20 - areaBlocks/2*check.BlockBytes // the area straddles a chunk boundary
@@ -55,7 +55,7 @@ type Config struct {
 	Rate     int                     // block operations per second; 0 uses the scenario's rate
 	Dir      string                  // directory of a run to start or continue in slices; "" for a one-off run
 	Remote   *remote.Config          // the machines of an existing cluster; nil starts a new one
-	Faults   io.Writer               // receives each fault as a line of a replayable script
+	Faults   io.Writer               // receives the run as a scenario that repeats it
 	Talk     io.Writer               // receives messages for the user
 	Logs     func(text string) error // receives the daemons' logs if the run fails
 	History  string                  // file for the clients' history if a check fails
@@ -114,7 +114,11 @@ func (s *storm) play(ctx context.Context) error {
 	if s.cfg.Round > 0 {
 		s.state.Round, rounds = s.cfg.Round-1, 1
 	}
-	for ; rounds > 0; rounds-- {
+	s.announce()
+	for i := range rounds {
+		if i > 0 {
+			fmt.Fprintln(s.cfg.Faults, "round")
+		}
 		x, err := s.round(ctx, left)
 		if err == nil {
 			err = s.save()
@@ -134,13 +138,16 @@ func (s *storm) newRig(ctx context.Context, dir string) (*rig, error) {
 	if s.cfg.Remote != nil {
 		return reachRig(ctx, *s.cfg.Remote, dir)
 	}
-	cfg, size := s.cfg.clusterFor(s.rounds...), storeSize
+	cfg, size := s.cfg.clusterFor(s.rounds...), uint64(storeSize)
 	for _, r := range s.rounds {
 		if _, ok := r.Has("guest"); ok {
-			size = largeStore
+			size = max(size, largeStore)
+		}
+		if _, ok := r.Has("exec"); ok { // the program may fill its volume, and compaction needs room
+			size = max(size, storeSize+2*s.cfg.Scenario.Bytes)
 		}
 	}
-	cfg.Dir, cfg.Args = dir, []string{"--store-size", size}
+	cfg.Dir, cfg.Args = dir, []string{"--store-size", fmt.Sprint(size)}
 	return startRig(ctx, cfg)
 }
 
@@ -160,19 +167,35 @@ func (s *storm) begin(ctx context.Context, dir string) (err error) {
 		}
 	}
 	if _, err := s.rig.ShowVolume(ctx, s.rig.volume()); err != nil { // a continued run already has it
-		sc := s.cfg.Scenario
-		create := []string{"volume", "create", s.rig.volume(), "--size", fmt.Sprint(sc.Bytes), "--replicas", fmt.Sprint(sc.Copies)}
-		if sc.Encrypted {
-			create = append(create, "--encrypt")
-		}
-		if _, err := s.rig.Cairn(ctx, create...); err != nil {
+		if _, err := s.rig.Cairn(ctx, s.createVolume(s.rig.volume())...); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+// createVolume returns the command that creates a volume as the scenario describes it.
+func (s *storm) createVolume(name string) []string {
+	sc := s.cfg.Scenario
+	create := []string{"volume", "create", name, "--size", fmt.Sprint(sc.Bytes), "--replicas", fmt.Sprint(sc.Copies)}
+	if sc.Encrypted {
+		create = append(create, "--encrypt")
+	}
+	return create
+}
+
+// announce prints the lines that the rounds of the output share.
+func (s *storm) announce() {
+	var asked []string
+	for _, g := range s.rep.Guarantees {
+		if g.Asked && g.ID != ownGuarantee {
+			asked = append(asked, g.ID)
+		}
+	}
+	fmt.Fprint(s.cfg.Faults, s.cfg.Scenario.RunLines(s.cfg.Seed+uint64(s.state.Round), asked))
 	if s.rig.remote != nil {
 		fmt.Fprintf(s.cfg.Faults, "# the names of this run's volumes start with %s\n", s.rig.prefix)
 	}
-	return nil
 }
 
 // end stops the cluster, or removes the volume from a remote one.

@@ -48,9 +48,12 @@ func Lock(f *os.File, how int) error {
 // Replace replaces a file's content atomically: readers see either the old or the new content in
 // full, even after a power loss. It uses PATH.new as a temporary file, and follows no symbolic link
 // there: root may be writing in another user's directory.
-func Replace(path string, content []byte) error {
+func Replace(path string, content []byte) error { return ReplaceWith(path, content, 0o600) }
+
+// ReplaceWith is Replace for a file that others may read, as far as mode and the umask allow.
+func ReplaceWith(path string, content []byte, mode os.FileMode) error {
 	tmp := path + ".new"
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_WRONLY|os.O_TRUNC|unix.O_NOFOLLOW, 0o600)
+	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_WRONLY|os.O_TRUNC|unix.O_NOFOLLOW, mode)
 	if err != nil {
 		return err
 	}

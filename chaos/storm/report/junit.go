@@ -17,6 +17,7 @@ type (
 		Skipped  int      `xml:"skipped,attr"`
 		Time     string   `xml:"time,attr"`
 		Cases    []unit   `xml:"testcase"`
+		Output   string   `xml:"system-out,omitempty"`
 	}
 	unit struct {
 		Name    string        `xml:"name,attr"`
@@ -58,6 +59,9 @@ func (r *Report) JUnit() ([]byte, error) {
 			why = firstLine(p.Broken)
 		}
 		add(p.Name()+": "+p.Meaning(), p.Verdict, why, p.Broken)
+	}
+	for _, x := range r.Rounds {
+		s.Output += x.Output
 	}
 	s.Tests = len(s.Cases)
 	b, err := xml.MarshalIndent(s, "", " ")

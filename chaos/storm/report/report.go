@@ -114,6 +114,7 @@ type Round struct {
 	LostConns  int     `json:"lostConnections"`
 	Failure    string  `json:"failure,omitempty"`
 	History    string  `json:"history,omitempty"` // file with the clients' history
+	Output     string  `json:"output,omitempty"`  // the end of what the user's program printed
 	LongestMs  float64 `json:"longestMs"`         // highest latency
 	OutageMs   float64 `json:"outageMs"`          // longest time from a lost connection to the next response
 
@@ -177,7 +178,7 @@ func (r *Report) Add(x *Round) {
 	}
 	if i := len(r.Rounds) - keepRounds - 1; i >= keepRounds && r.Rounds[i].Failure == "" {
 		old := r.Rounds[i]
-		old.Slots, old.Events, old.Stalls = nil, nil, nil
+		old.Slots, old.Events, old.Stalls, old.Output = nil, nil, nil, ""
 	}
 }
 
@@ -308,7 +309,7 @@ func (r *Report) Write(name string) error {
 		return err
 	}
 	for ext, b := range map[string][]byte{".html": page, ".json": append(twin, '\n'), ".xml": unit} {
-		if err := linux.Replace(name+ext, b); err != nil {
+		if err := linux.ReplaceWith(name+ext, b, 0o666); err != nil {
 			return fmt.Errorf("cannot write the report: %w", err)
 		}
 	}

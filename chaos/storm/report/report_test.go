@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"encoding/xml"
 	"errors"
+	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -111,5 +113,16 @@ func TestAddDropsDetailsOfMiddleRounds(t *testing.T) {
 	}
 	if n := len(r.Detailed()); n != 2*keepRounds+1 || r.Rounds[51].Slots == nil {
 		t.Errorf("%d rounds have their details", n)
+	}
+}
+
+func TestReportsFollowTheUmask(t *testing.T) {
+	defer syscall.Umask(syscall.Umask(0o022))
+	name := filepath.Join(t.TempDir(), "r")
+	if err := (&Report{}).Write(name); err != nil {
+		t.Fatal(err)
+	}
+	if st, err := os.Stat(name + ".xml"); err != nil || st.Mode().Perm() != 0o644 {
+		t.Errorf("%v, %v", st, err)
 	}
 }

@@ -40,7 +40,7 @@ func Find(name string) (*Scenario, error) {
 // Rounds returns the scenarios that a run of s plays, in order.
 func (s *Scenario) Rounds() ([]*Scenario, error) {
 	if len(s.Play) == 0 {
-		return []*Scenario{s}, nil
+		return append([]*Scenario{s}, s.Later...), nil
 	}
 	var out []*Scenario
 	for _, name := range s.Play {

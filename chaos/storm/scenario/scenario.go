@@ -5,6 +5,7 @@ package scenario
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,12 +24,16 @@ import (
 //	volume 256M 3                           size and replica count; "encrypted" may follow
 //	disks used no-discard                   the stores start full of old data, and ignore discards
 //	load blocks 2000                        a client load, and its rate per second
+//	load exec ./my-test --fast              a shell command that uses a volume of its own
+//	verify exec ./my-check                  and one that checks that volume afterwards
 //	check P1 P5 P7                          the guarantees that the run must test
 //	need 1000 operations                    minimum operations (or faults) for a valid run
 //	patience 10s                            timeout for requests of the blocks load
 //	for 1m                                  length of a round
 //	then restart host-2                     a fault that waits until the previous one is over and the cluster is healthy
 //	play crashes network                    play rounds of other scenarios in turn
+//	seed 7                                  the seed, unless the run has another
+//	round                                   the loads and faults that follow are those of another round
 type Scenario struct {
 	Name      string
 	Question  string
@@ -49,12 +54,16 @@ type Scenario struct {
 	InTurn    bool // the rules have no times; each waits for the previous one
 	Again     bool // the rules repeat until the time is up
 	Disks     cluster.Disks
+	Verify    string      // the command that checks the volume of the load exec
+	Seed      *uint64     // nil if it names none
+	Later     []*Scenario // the rounds after this one
 }
 
 // Load is one kind of client.
 type Load struct {
-	Kind string // one of Loads
-	Rate int    // per second; 0 means the load's default
+	Kind    string // one of Loads
+	Rate    int    // per second; 0 means the load's default
+	Command string // of exec
 }
 
 // Loads lists the kinds of client, each with its description.
@@ -68,6 +77,7 @@ var Loads = [][2]string{
 	{"fio", "fio writes and verifies, through QEMU's NBD client"},
 	{"vms", "migrates, stops and starts VMs without a guest OS, on hosts with capacity for one VM each"},
 	{"guest", "a VM whose databases, on ext4 and XFS, commit transactions"},
+	{"exec", "your own program, on a volume of its own"},
 }
 
 // Guarantees lists the guarantees that a run can check: the ID, then "name: summary".
@@ -97,23 +107,71 @@ func Parse(name, text string) (*Scenario, error) {
 	if len(text) > maxText {
 		return nil, status.Errorf(status.Invalid, "the scenario has %d bytes; the limit is %d", len(text), maxText)
 	}
-	s := &Scenario{Name: name, Text: text}
+	var s *Scenario
+	for before, section := range sections(text) {
+		r, err := parseRound(name, section, s)
+		if err != nil { // again, so that the error has the line's number in the whole text
+			_, err = parseRound(name, strings.Repeat("\n", before)+section, s)
+			return nil, err
+		}
+		if s == nil {
+			s, r.Text = r, text
+		} else if s.Later = append(s.Later, r); len(s.Play) > 0 {
+			return nil, status.Errorf(status.Invalid, "a scenario that plays others cannot have rounds of its own: remove the round lines, or the play line")
+		}
+	}
+	return s, nil
+}
+
+// sections yields the text of each round, with the number of lines before it.
+func sections(text string) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		start, at, before, n := 0, 0, 0, 0
+		for line := range strings.Lines(text) {
+			n++
+			if code, _, _ := strings.Cut(line, "#"); strings.TrimSpace(code) == "round" {
+				if !yield(before, text[start:at]) {
+					return
+				}
+				start, before = at+len(line), n
+			}
+			at += len(line)
+		}
+		yield(before, text[start:])
+	}
+}
+
+// runLines describe the whole run, so they belong before the first round line.
+var runLines = []string{"hosts", "metas", "volume", "disks", "check", "need", "play", "seed"}
+
+// parseRound parses the first round, or one that follows first.
+func parseRound(name, text string, first *Scenario) (*Scenario, error) {
+	s := &Scenario{Name: name}
+	if first != nil {
+		s.Hosts, s.Metas, s.Bytes, s.Copies = first.Hosts, first.Metas, first.Bytes, first.Copies
+	}
 	var faults strings.Builder // keeps the original line numbers
 	n, turns := 0, 0
 	for line := range strings.Lines(text) {
 		n++
 		code, comment, _ := strings.Cut(line, "#")
 		words := strings.Fields(code)
-		if len(words) == 0 {
+		own, err := true, error(nil)
+		switch {
+		case len(words) == 0:
 			s.Question = cmp.Or(s.Question, strings.TrimSpace(comment))
-		}
-		own, err := s.set(words)
-		if err != nil {
-			return nil, status.Errorf(status.Invalid, "line %d, %q: %w", n, strings.Join(words, " "), err)
+		case first != nil && slices.Contains(runLines, words[0]):
+			err = fmt.Errorf("all rounds share this: write it before the first round line")
+		case words[0] == "verify" || len(words) > 1 && words[0] == "load" && words[1] == "exec":
+			err = s.setCommand(words, line)
+		default:
+			own, err = s.set(words)
 		}
 		switch {
+		case err != nil:
+			return nil, status.Errorf(status.Invalid, "line %d, %q: %w", n, strings.Join(words, " "), err)
 		case own:
-		case len(words) > 0 && words[0] == "then":
+		case words[0] == "then":
 			turns++
 			faults.WriteString("at 0s " + strings.Join(words[1:], " "))
 		default:
@@ -131,11 +189,25 @@ func Parse(name, text string) (*Scenario, error) {
 	return s, s.complete()
 }
 
+// setCommand applies a line that ends with a shell command, whose quotes and comments are the shell's.
+func (s *Scenario) setCommand(words []string, line string) error {
+	if len(words) < 3 || words[1] != "exec" {
+		return fmt.Errorf("expected %s exec PROGRAM [ARGS]", words[0])
+	}
+	_, command, _ := strings.Cut(line, "exec")
+	command = strings.TrimSpace(command)
+	if _, has := s.Has("exec"); words[0] == "load" && !has {
+		s.Loads = append(s.Loads, Load{Kind: "exec", Command: command})
+	} else if words[0] == "verify" && s.Verify == "" {
+		s.Verify = command
+	} else {
+		return fmt.Errorf("a round has only one such line: join the commands with &&")
+	}
+	return nil
+}
+
 // set applies a scenario directive. It returns false if the line is not one.
 func (s *Scenario) set(words []string) (own bool, err error) {
-	if len(words) == 0 {
-		return false, nil
-	}
 	args := words[1:]
 	switch words[0] {
 	case "hosts":
@@ -158,6 +230,11 @@ func (s *Scenario) set(words []string) (own bool, err error) {
 		s.For, err = length(words)
 	case "patience":
 		s.Patience, err = length(words)
+	case "seed":
+		seed, bad := strconv.ParseUint(strings.Join(args, " "), 10, 64)
+		if s.Seed = &seed; bad != nil {
+			err = fmt.Errorf("expected a number, as in seed 7")
+		}
 	case "play":
 		if s.Play = args; len(args) == 0 {
 			err = fmt.Errorf("name the scenarios to play")
@@ -273,6 +350,9 @@ func (s *Scenario) complete() error {
 	}
 	if _, fills := s.Has("fill"); fills && slices.ContainsFunc(s.Loads, func(l Load) bool { return l.Kind != "fill" && l.Kind != "blocks" }) {
 		return status.Errorf(status.Invalid, "the fill load can be combined only with blocks, because the other loads need free space: remove them")
+	}
+	if _, runs := s.Has("exec"); s.Verify != "" && !runs {
+		return status.Errorf(status.Invalid, "verify exec checks the volume of a program: add load exec PROGRAM")
 	}
 	_, guest := s.Has("guest")
 	if _, vms := s.Has("vms"); vms && (guest || s.Hosts < 3) {

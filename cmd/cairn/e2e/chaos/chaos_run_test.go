@@ -19,6 +19,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/chaos/storm/report"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/internal/linux"
 )
@@ -55,8 +56,8 @@ func TestChaosRun(t *testing.T) {
 	if r.Status != testkit.ExitOK || !strings.Contains(r.Out, "\n# passed: 3 faults, ") {
 		t.Fatalf("status %d: %s\n%s", r.Status, r.Out, r.Err)
 	}
-	again, err := fault.Parse(r.Out)
-	if err != nil || len(again.Rules) != 3 || !strings.Contains(again.String(), "at 100ms kill host-1\n") || !strings.Contains(again.String(), "at 200ms pause meta-") {
+	again, err := scenario.Parse("saved", r.Out)
+	if err != nil || len(again.Script.Rules) != 3 || !strings.Contains(r.Out, "at 100ms kill host-1\n") || !strings.Contains(r.Out, "at 200ms pause meta-") {
 		t.Errorf("the run does not repeat: %v, %v\n%s", again, err, r.Out)
 	}
 	if rep == nil || rep.Verdict != report.Passed || rep.Faults != 3 {
@@ -132,12 +133,12 @@ func TestLongChaosRunEveryFault(t *testing.T) {
 	if r.Status != testkit.ExitOK || rep == nil {
 		t.Fatalf("status %d: %s\n%s", r.Status, r.Out, r.Err)
 	}
-	done, err := fault.Parse(r.Out)
+	done, err := scenario.Parse("saved", r.Out)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, u := range fault.Usages() {
-		if !slices.ContainsFunc(done.Rules, func(r fault.Rule) bool { return r.Do == u.Verb }) {
+		if !slices.ContainsFunc(done.Script.Rules, func(r fault.Rule) bool { return r.Do == u.Verb }) {
 			t.Errorf("%s had no effect:\n%s", u.Verb, r.Out)
 		}
 	}
@@ -204,7 +205,8 @@ func TestLongChaosRunCleansUpAfterKill(t *testing.T) {
 		}
 		underFaults := i%2 == 1 // otherwise the delay counts from the start of the process
 		if err == nil && underFaults {
-			_, err = bufio.NewReader(out).ReadString('\n')
+			for lines := bufio.NewScanner(out); lines.Scan() && !strings.HasPrefix(lines.Text(), "at "); {
+			}
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -316,12 +318,12 @@ func TestLongChaosRunOnExistingCluster(t *testing.T) {
 	}
 	on("host-2", "chaos", "allow", "--end")
 	machines := []string{"--machines", "host-1,host-2,host-3", "--via", testkit.Binary(t) + " net lab exec --dir " + dir}
-	for scenario, says := range map[string]string{
+	for name, says := range map[string]string{
 		"crashes":   "host-2: this machine does not allow fault injection",
 		"power-cut": "needs a cluster that the run starts itself",
 	} {
-		if r, _ := runChaos(t, append(machines, scenario)...); r.Status == testkit.ExitOK || r.Out != "" || !strings.Contains(r.Err, says) {
-			t.Errorf("%s: status %d: %s%s", scenario, r.Status, r.Out, r.Err)
+		if r, _ := runChaos(t, append(machines, name)...); r.Status == testkit.ExitOK || r.Out != "" || !strings.Contains(r.Err, says) {
+			t.Errorf("%s: status %d: %s%s", name, r.Status, r.Out, r.Err)
 		}
 	}
 	on("host-2", "chaos", "allow", "--for", "1h")

@@ -35,6 +35,7 @@ archive.`,
 // Command returns `cairn chaos`.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{Use: "chaos", Short: "Inject faults and verify cairn's guarantees"}
-	cmd.AddCommand(chaosRunCommand(), chaosListCommand(), chaosCheckCommand(), chaosAllowCommand(), chaosAgentCommand(), chaosSimCommand(), chaosReplayCommand())
+	cmd.AddCommand(chaosRunCommand(), chaosListCommand(), chaosShowCommand(), chaosValidateCommand(), chaosCheckCommand(), chaosRecheckCommand(),
+		chaosAllowCommand(), chaosAgentCommand(), chaosHookCommand(), chaosSimCommand(), chaosReplayCommand())
 	return cmd
 }

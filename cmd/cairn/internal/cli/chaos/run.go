@@ -1,4 +1,4 @@
-// This file implements `cairn chaos run` and `cairn chaos ls`.
+// This file implements `cairn chaos run`.
 
 package chaos
 
@@ -14,17 +14,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/lifecycle"
+	"github.com/cairnstore/cairn/chaos/rig/hooks"
 	"github.com/cairnstore/cairn/chaos/storm"
 	"github.com/cairnstore/cairn/chaos/storm/remote"
 	"github.com/cairnstore/cairn/chaos/storm/report"
-	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -44,12 +42,12 @@ scenario file, for example:
   every 3s..7s kill host            kill -9 a random host, repeatedly
   every 9s 50% pause meta leader 1s with a probability of 50% each time
   at 20s cut host-2 5s              drop all packets to and from the host
+  load exec ./my-test               your own program, on the volume at $CAIRN_CHAOS_URI
   check P1 P5 P7                    guarantees that the run must exercise
 
-The seed determines everything that the scenario leaves open. Each fault is printed as a scenario
-line, so you can save the output to repeat the run. Reports are written as HTML, JSON and XML for
-CI. The run has its own process, mount and network namespaces, and leaves nothing behind even if it
-is killed.
+The seed determines everything that the scenario leaves open. The run is printed as a scenario,
+so you can save the output to repeat it. Reports are written as HTML, JSON and XML for CI. The run
+has its own process, mount and network namespaces, and leaves nothing behind even if it is killed.
 
 With --lab or --machines, the run targets an existing cluster. It disrupts processes and packets,
 never disks. Each machine must consent first, with "cairn chaos allow".
@@ -95,6 +93,9 @@ func chaosRunCommand() *cobra.Command {
 			}
 			if !cmd.Flags().Changed("for") && cfg.Scenario.For > 0 {
 				cfg.For = 0
+			}
+			if !cmd.Flags().Changed("seed") && cfg.Scenario.Seed != nil {
+				cfg.Seed = *cfg.Scenario.Seed
 			}
 			cfg.Replay = replayOf(cmd, what, cfg.Seed)
 			switch {
@@ -145,6 +146,9 @@ func replayOf(cmd *cobra.Command, what string, seed uint64) string {
 // enterCell re-executes the run in its own namespaces (a cell), and returns in the process inside
 // it. If no cell can be created, it returns an error only if the scenario needs one.
 func enterCell(ctx context.Context, cfg *storm.Config) error {
+	if err := cfg.Check(); err != nil {
+		return err
+	}
 	if err := prepareGuest(ctx, cfg); err != nil {
 		return err
 	}
@@ -169,22 +173,6 @@ func prepareGuest(ctx context.Context, cfg *storm.Config) error {
 	return nil
 }
 
-// findScenario reads a scenario file, or looks up a built-in scenario.
-func findScenario(what string) (*scenario.Scenario, error) {
-	if !strings.ContainsAny(what, "./") {
-		return scenario.Find(what)
-	}
-	b, err := text.ReadFile(what)
-	if err != nil {
-		return nil, err
-	}
-	s, err := scenario.Parse(strings.TrimSuffix(filepath.Base(what), filepath.Ext(what)), string(b))
-	if err != nil {
-		return nil, fmt.Errorf("%s, %w", what, err)
-	}
-	return s, nil
-}
-
 func runStorm(ctx context.Context, cfg storm.Config, name string, out *output.Flag) (err error) {
 	if cfg.Bin, err = os.Executable(); err != nil {
 		return err
@@ -202,13 +190,16 @@ func runStorm(ctx context.Context, cfg storm.Config, name string, out *output.Fl
 	return showReport(r, name, out)
 }
 
+// reportStart matches the beginning of a JSON report.
+const reportStart = `\{\s*("version": \d+,\s*)?"subject":`
+
 // checkOutputs refuses a run whose history or report would replace another file.
 func checkOutputs(history, report string) error {
 	err := command.CheckOutputFile(history, `\{"client":`)
 	if report == "" {
 		return err
 	}
-	return cmp.Or(err, command.CheckOutputFile(report+".json", `\{\s*("version": \d+,\s*)?"subject":`),
+	return cmp.Or(err, command.CheckOutputFile(report+".json", reportStart),
 		command.CheckOutputFile(report+".xml", `<\?xml.*\s*<testsuite`), command.CheckOutputFile(report+".html", `<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n`))
 }
 
@@ -242,52 +233,10 @@ func showReport(r *report.Report, name string, out *output.Flag) error {
 	return nil
 }
 
-func chaosListCommand() *cobra.Command {
-	var out output.Flag
-	var faults bool
-	cmd := out.On(&cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "List the built-in scenarios", Args: cobra.NoArgs,
-		Example: "  cairn chaos ls\n  cairn chaos ls --faults",
-		RunE: func(*cobra.Command, []string) error {
-			if faults {
-				return listFaults(&out)
-			}
-			all, err := scenario.Library()
-			if err != nil {
-				return err
-			}
-			l := out.List("SCENARIO", "QUESTION", "CHECKS", "ROUND")
-			all = append(all, &scenario.Scenario{Name: lifecycle.Name, Question: lifecycle.Question})
-			for _, s := range all {
-				row := struct {
-					Name       string   `json:"name"`
-					Question   string   `json:"question"`
-					Guarantees []string `json:"guarantees"`
-					Seconds    float64  `json:"roundSeconds"`
-					Text       string   `json:"text"`
-				}{s.Name, s.Question, append([]string{}, s.Check...), s.For.Seconds(), s.Text}
-				round := s.For.String()
-				if s.InTurn && !s.Again || len(s.Play) > 0 || s.Name == lifecycle.Name {
-					round = "" // it has no fixed length
-				}
-				l.Add(row, s.Name, s.Question, units.Dash(strings.Join(s.Check, " ")), units.Dash(round))
-			}
-			return l.End(nil)
-		},
-	})
-	cmd.Flags().BoolVar(&faults, "faults", false, "list the available faults instead")
-	return cmd
-}
-
-func listFaults(out *output.Flag) error {
-	l := out.List("FAULT", "EXAMPLE", "EFFECT")
-	for _, u := range fault.Usages() {
-		row := struct {
-			Fault   string `json:"fault"`
-			Example string `json:"example"`
-			Means   string `json:"means"`
-		}{string(u.Verb), u.String(), u.Means}
-		l.Add(row, string(u.Verb), "at 9s "+u.String(), u.Means)
+// chaosHookCommand is the program that stands for a hook of cluster.Play.
+func chaosHookCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "hook SOCKET", Hidden: true, Args: cobra.ExactArgs(1),
+		RunE: func(_ *cobra.Command, args []string) error { return hooks.Call(args[0], os.Getenv("CAIRN_CHAOS_URI")) },
 	}
-	return l.End(nil)
 }

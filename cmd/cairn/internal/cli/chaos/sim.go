@@ -105,6 +105,9 @@ func chaosReplayCommand() *cobra.Command {
 		Short:   "Replay a failed simulation with a trace",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
+			if err := refuseReport(args[0]); err != nil {
+				return err
+			}
 			b, err := text.ReadFileUpTo(args[0], sim.MaxReplay)
 			if err != nil {
 				return err
