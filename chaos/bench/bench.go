@@ -2,8 +2,8 @@
 // the same machine and file system and in the same run.
 //
 // The benchmarks run the same fio jobs on each server (a "side") in interleaved rounds, and report
-// medians, CPU time per I/O and the write stall when a server dies. Others cover metadata, stores,
-// snapshots, placement and VMs. Correctness is left to chaos/check.
+// medians, CPU time per I/O and the write stall when a server dies. Others cover stores, backups
+// and VMs. Correctness is left to chaos/check.
 package bench
 
 import (

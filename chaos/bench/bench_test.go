@@ -4,13 +4,10 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"os"
 	"strings"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
@@ -119,67 +116,6 @@ func TestResult(t *testing.T) {
 		}
 	}
 	t.Logf("\n%s", r.table())
-}
-
-// A short run of the NBD comparison, with three servers and every job.
-func TestLongRunNBD(t *testing.T) {
-	testenv.Long(t)
-	testenv.Programs(t, "fio", "qemu-nbd", "nbdkit")
-	dir := t.TempDir()
-	var out bytes.Buffer
-	cfg := Config{Dir: dir, Out: &out, JSON: true, Rounds: 1, Each: 200 * time.Millisecond, SizeBytes: 32 << 20}
-	if err := RunNBD(t.Context(), cfg); err != nil {
-		t.Fatal(err)
-	}
-	var r NBDResult
-	if err := json.Unmarshal(out.Bytes(), &r); err != nil {
-		t.Fatal(err)
-	}
-	if len(r.Jobs) != len(nbdJobs) || len(r.Others) != 2 {
-		t.Errorf("%+v", r)
-	}
-	for _, j := range r.Jobs {
-		if j.Cairn.IOPerS <= 0 || j.Cairn.ServerCPUUs <= 0 || len(j.Against) != 2 || j.Against[0].Ratio <= 0 || j.Against[1].Figures.ServerCPUUs <= 0 {
-			t.Errorf("%+v", j)
-		}
-	}
-	if !strings.Contains(r.table(), "aio=threads") {
-		t.Error(r.table())
-	}
-	left, err := os.ReadDir(dir)
-	if err != nil || len(left) > 0 {
-		t.Errorf("left behind: %v (%v)", left, err)
-	}
-}
-
-// oneWrite traces a write that wakes a server, which waits for its disk and then wakes the client.
-// A third thread is not on the critical path.
-const oneWrite = `# tracer: nop
- fio-10 [000] ..... 1.000100: sys_enter: NR %[1]d (3)
- fio-10 [000] d..2. 1.000104: sched_waking: comm=a b pid=20 prio=120 target_cpu=001
- fio-10 [000] d..2. 1.000110: sched_switch: prev_comm=fio prev_pid=10 prev_prio=120 prev_state=S ==> next_comm=other next_pid=21 next_prio=120
- <idle>-0 [001] d..2. 1.000120: sched_switch: prev_comm=swapper/1 prev_pid=0 prev_prio=120 prev_state=R ==> next_comm=a b next_pid=20 next_prio=120
- a b-20 [001] ..... 1.000125: sys_enter: NR %[2]d (4)
- a b-20 [001] d..2. 1.000127: sched_switch: prev_comm=a b prev_pid=20 prev_prio=120 prev_state=D ==> next_comm=swapper/1 next_pid=0 next_prio=120
- other-21 [000] ..... 1.000130: sys_enter: NR %[1]d (5)
- other-21 [000] d.h2. 1.000177: sched_waking: comm=a b pid=20 prio=120 target_cpu=001
- <idle>-0 [001] d..2. 1.000180: sched_switch: prev_comm=swapper/1 prev_pid=0 prev_prio=120 prev_state=R ==> next_comm=a b next_pid=20 next_prio=120
- a b-20 [001] ..... 1.000181: sys_exit: NR %[2]d = 0
- a b-20 [001] ..... 1.000183: sys_enter: NR %[1]d (3)
- a b-20 [001] d.s2. 1.000190: sched_waking: comm=fio pid=10 prio=120 target_cpu=000
- other-21 [000] d..2. 1.000199: sched_switch: prev_comm=other prev_pid=21 prev_prio=120 prev_state=R ==> next_comm=fio next_pid=10 next_prio=120
-`
-
-func TestTraceCriticalPath(t *testing.T) {
-	l, err := readTrace(strings.NewReader(fmt.Sprintf(oneWrite, unix.SYS_WRITE, unix.SYS_FDATASYNC)))
-	must(t, err)
-	roles, got := map[*thread]role{l["10"]: ofClient, l["20"]: ofGateway, l["21"]: ofOtherHost}, map[string]int64{}
-	walk(l["10"], 1_000100, 1_000200, func(t *thread, d activity, us int64) { got[stages[stageOf(roles[t], d)]] += us })
-	want := map[string]int64{"client": 4 + 1, "wake-up latency": 16 + 3 + 9, "gateway: user code": 5 + 2,
-		"gateway: disk system calls": 2 + 1, "disk wait": 50, "gateway: sockets": 7}
-	if !maps.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
-	}
 }
 
 // Short runs of the idle and restart benchmarks.

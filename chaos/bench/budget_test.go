@@ -233,3 +233,11 @@ var (
 	callsLine  = regexp.MustCompile(`(?m)^sysc[rw]: (\d+)`)
 	sleepsLine = regexp.MustCompile(`(?m)^voluntary_ctxt_switches:\s+(\d+)`)
 )
+
+func threadsOf(pid int) (tids []string) {
+	tasks, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid)) // an exited process has none
+	for _, t := range tasks {
+		tids = append(tids, t.Name())
+	}
+	return tids
+}

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -245,4 +246,22 @@ func parseFio(out []byte, j job) (fioSide, error) {
 func lastLines(s string) string {
 	lines := strings.Split(strings.TrimSpace(s), "\n")
 	return strings.Join(lines[max(0, len(lines)-3):], "; ")
+}
+
+// spanStride is the address space that one index page covers.
+const spanStride = 512 << 10
+
+// sparseSide is a side with a large disk, of which all jobs use only the first block in each stride.
+type sparseSide struct {
+	side
+	span uint64
+}
+
+// overrides returns fio's arguments that replace those of the job.
+func (s *sparseSide) overrides(j job) []string {
+	args := []string{"--bs=4k", "--iodepth=32", fmt.Sprint("--size=", s.span), fmt.Sprint("--io_size=", s.span/spanStride*ids.BlockSize)}
+	if strings.HasPrefix(j.rw, "rand") {
+		return append(args, fmt.Sprint("--blockalign=", spanStride))
+	}
+	return append(args, fmt.Sprint("--rw=", j.rw, ":", spanStride-ids.BlockSize))
 }

@@ -2,7 +2,6 @@ package bench
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -75,7 +74,7 @@ func TestSparseSideUsesOneBlockPerStride(t *testing.T) {
 	if filled = slices.Compact(filled); len(filled) != 32 || filled[31] != span-spanStride {
 		t.Fatalf("filled %v", filled)
 	}
-	random, _ := requestsOf(t, spanJobs[0], span, 0, sparse)
+	random, _ := requestsOf(t, job{rw: "randwrite", block: "4k", depth: 32}, span, 0, sparse)
 	if len(random) == 0 || slices.ContainsFunc(random, func(at uint64) bool { return !slices.Contains(filled, at) }) {
 		t.Errorf("random writes at %v", random)
 	}
@@ -129,26 +128,5 @@ func TestFloorDecidesTheVerdict(t *testing.T) {
 	table := v.result().table()
 	if !regexp.MustCompile(`(?s)0.75 +≥ 0.7 +met.*0.75 +≥ 0.8 +missed`).MatchString(table) {
 		t.Error(table)
-	}
-}
-
-// Short runs of the span and database benchmarks.
-func TestLongSpanAndDatabase(t *testing.T) {
-	testenv.Long(t)
-	testenv.Programs(t, "fio")
-	var out bytes.Buffer
-	cfg := Config{Bin: testenv.Binary(t), Dir: t.TempDir(), Out: &out, JSON: true, Rounds: 1, Each: 300 * time.Millisecond, SizeBytes: 16 << 20}
-	var span SpanResult
-	must(t, RunSpan(t.Context(), SpanConfig{cfg, 1 << 30}))
-	must(t, json.Unmarshal(out.Bytes(), &span))
-	if len(span.Rates.Jobs) != 2 || span.Rates.Jobs[0].Ratio <= 0 || span.Rates.Jobs[1].Ratio <= 0 || median(span.FirstReadMs) <= 0 {
-		t.Error(span.table())
-	}
-	out.Reset()
-	var db DatabaseResult
-	must(t, RunDatabase(t.Context(), cfg))
-	must(t, json.Unmarshal(out.Bytes(), &db))
-	if db.AtRest.P99Ms <= 0 || db.Housekeeping.PerSecond <= 0 || db.Scrub.PerSecond <= 0 || db.Merge.PerSecond <= 0 || db.Share <= 0 || db.StreamShare <= 0 {
-		t.Error(db.table())
 	}
 }

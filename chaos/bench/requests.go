@@ -7,6 +7,8 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
@@ -94,4 +96,24 @@ func (r request) repeatDuring(ctx context.Context, uri string, interval time.Dur
 		return err
 	}, run)
 	return l, err
+}
+
+// inParts splits n items into batches of atOnce and processes them with a pool of workers.
+func inParts(workers, n, atOnce int, do func(from, to int) error) error {
+	var next atomic.Int64
+	errs := make([]error, workers)
+	var wg sync.WaitGroup
+	for w := range errs {
+		wg.Go(func() {
+			for errs[w] == nil {
+				to := int(next.Add(int64(atOnce)))
+				if to-atOnce >= n {
+					return
+				}
+				errs[w] = do(to-atOnce, min(to, n))
+			}
+		})
+	}
+	wg.Wait()
+	return errors.Join(errs...)
 }

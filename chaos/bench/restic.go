@@ -14,11 +14,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/s3lab"
 	"github.com/cairnstore/cairn/chunk/backup"
 )
@@ -418,4 +421,29 @@ func (b *resticBench) result(ctx context.Context, cairn, restic []resticSample) 
 			row("restore, requests/GiB", 0, func(s resticSample) float64 { return s.restore.requestsPerGiB }))
 	}
 	return &ResticResult{b.SizeBytes, strings.TrimSpace(name), rows}, err
+}
+
+// cpuWithWorkers adds to machines.CPUTime the time of the processes' other children, whether they have ended or not.
+func cpuWithWorkers(pids []int) (time.Duration, error) {
+	const parentField, reapedFields, tick = 1, 13, 10 * time.Millisecond // of /proc/PID/stat, after the name
+	sum, err := machines.CPUTime(pids)
+	files, _ := filepath.Glob("/proc/[0-9]*/stat") // the pattern is valid
+	for _, file := range files {
+		stat, _ := os.ReadFile(file) // the process may have ended
+		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+		if len(fields) < reapedFields+2 {
+			continue
+		}
+		number := func(text string) int {
+			n, _ := strconv.Atoi(text) // the kernel has written it
+			return n
+		}
+		if pid := number(filepath.Base(filepath.Dir(file))); slices.Contains(pids, pid) {
+			sum += time.Duration(number(fields[reapedFields])+number(fields[reapedFields+1])) * tick
+		} else if slices.Contains(pids, number(fields[parentField])) {
+			used, _ := machines.CPUTime([]int{pid}) // as above
+			sum += used
+		}
+	}
+	return sum, err
 }

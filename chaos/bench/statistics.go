@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Figures are medians over the rounds.
@@ -97,3 +98,12 @@ func met(ok bool) string {
 	}
 	return "missed"
 }
+
+func mean(v []float64) (sum float64) {
+	for _, x := range v {
+		sum += x
+	}
+	return sum / float64(len(v))
+}
+
+func inMs(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

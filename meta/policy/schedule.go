@@ -98,12 +98,6 @@ func (c calendar) advance(last *pb.CalendarSlot, now Now) *pb.CalendarSlot {
 	return slot
 }
 
-// ScheduledAt returns the latest time, up to unix, for which a run of the subject is scheduled.
-func ScheduledAt(p *pb.ProtectionPolicy, s *pb.PolicySubject, unix int64) int64 {
-	c := calendarOf(p, s, every(p))
-	return c.nominal(unix) + int64(c.spread)
-}
-
 // RunDue reports whether a subject's next run should start, once the previous one has ended. However
 // many runs were missed, one is due.
 func RunDue(p *pb.ProtectionPolicy, r *pb.Protection, now Now) bool {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,7 +14,12 @@ import (
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // linkProgram installs a program of this machine in a directory.
@@ -70,6 +76,51 @@ func TestVMFailsOverToAHostThatCanRunIt(t *testing.T) {
 
 	linkProgram(t, "swtpm", programs)
 	testkit.Until(t, "host-2 reports swtpm without a restart", func() bool { return platformOf(m, "host-2").TPM })
+}
+
+// The scheduler places a VM with its data, so its reads are local. On a host without a replica none are.
+func TestPlacementMakesReadsLocal(t *testing.T) {
+	t.Parallel()
+	m := threeVMHosts(t)
+	m.OK("volume", "create", "v", "--size", "64M", "--replicas", "2")
+	m.WriteTo("v", 1)
+	m.OK("volume", "detach", "v")
+	m.OK("vm", "create", "m", "--volume", "v", "--memory", "64M")
+	m.OK("vm", "start", "m")
+	defer m.Cairn("vm", "stop", "m", "--force")
+	chosen := m.VMOn("m").Host
+	if share := localShareOfReads(m, "v", chosen); share < 0.95 {
+		t.Errorf("%.3f of the reads are local on %s, where the VM was placed", share, chosen)
+	}
+
+	m.OK("vm", "stop", "m", "--force")
+	without := []string{"host-1", "host-2", "host-3"}
+	for _, replica := range testkit.Decode[health.Volume](t, m.OK("volume", "show", "v", "-o", "json")).Members {
+		without = slices.DeleteFunc(without, func(host string) bool { return host == replica.Host })
+	}
+	if share := localShareOfReads(m, "v", without[0]); share > 0 {
+		t.Errorf("%.3f of the reads are local on %s, which has no replica", share, without[0])
+	}
+}
+
+// localShareOfReads reads a volume on a host, and returns the share of the blocks that came from that host's replica.
+func localShareOfReads(m *testkit.Cluster, volume, host string) float64 {
+	ctx := m.T.Context()
+	dev, err := nbdclient.Dial(ctx, m.OK("volume", "attach", volume, "--host", host), nil)
+	m.Must(err)
+	const reads = 500
+	for range reads {
+		_, err := dev.ReadAt(make([]byte, ids.BlockSize), 0)
+		m.Must(err)
+	}
+	m.Must(dev.Close())
+	meta := metaclient.New(metaclient.Config{Addrs: strings.Split(m.MetaAddrs(), ","), Who: "test"})
+	rep, err := metaclient.OnHost(ctx, meta, host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
+	m.Must(errors.Join(err, meta.Close()))
+	if len(rep.Attachments) != 1 || rep.Attachments[0].ReadBlocks < reads {
+		m.T.Fatalf("%s has not counted %d reads: %v", host, reads, rep.Attachments)
+	}
+	return float64(rep.Attachments[0].LocalBlocks) / float64(rep.Attachments[0].ReadBlocks)
 }
 
 // Only one host has a VM's kernel, which the scheduler cannot know.

@@ -45,21 +45,9 @@ func Command() *cobra.Command {
 	loadFlags(cmd, &cfg.Config, 3, 2*time.Second)
 	cmd.Flags().StringSliceVar(&cfg.Beside, "beside", nil, "other systems to compare with: "+strings.Join(bench.Others, ", "))
 	cmd.Flags().StringVar(&cfg.Only, "only", "", "substring that selects workloads by name")
-	cmd.AddCommand(benchProductionCommand(), benchCasesCommand(), benchIndexCommand(), benchSpanCommand(), benchRescueCommand(), benchSpaceCommand(), benchDatabaseCommand(), benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchVhostCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchResticCommand(), benchStandbyCommand(), benchMergeCommand(), benchLimitsCommand(), benchFloodCommand(), benchPolicyCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
-	return cmd
-}
-
-func benchPathCommand() *cobra.Command {
-	var out output.Flag
-	var cfg bench.Config
-	cmd := out.On(&cobra.Command{
-		Use: "path", Short: "Break down the latency of a single write, flush and read", Args: cobra.NoArgs,
-		Long: "Break down the latency and thread wake-ups of a single write, flush and read, compared with " +
-			"qemu-nbd.\nWhile a thread polls, the time of the others counts as its own.\nRequires root, because it uses kernel tracing.",
-		Example: "  cairn bench path",
-		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunPath(ctx, cfg) }),
-	})
-	units.SpanVar(cmd.Flags(), &cfg.Each, "each", 5*time.Second, "warm-up time of each workload before it is traced")
+	cmd.AddCommand(benchProductionCommand(), benchCasesCommand(), benchIndexCommand(), benchIdleCommand(), benchRestartCommand(), benchVhostCommand(),
+		benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchResticCommand(), benchSecureCommand(), benchReleaseCommand(), benchVMCommand(),
+		benchGatewayCommand(), benchVictimCommand())
 	return cmd
 }
 
@@ -85,69 +73,6 @@ func benchRestartCommand() *cobra.Command {
 		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, args []string) error { return bench.RunRestart(ctx, cfg, args) }),
 	})
 	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 11, "number of kills and restarts per build; medians are shown")
-	return cmd
-}
-
-func benchLargeCommand() *cobra.Command {
-	var out output.Flag
-	var cfg bench.LargeConfig
-	cmd := out.On(&cobra.Command{
-		Use:   "large",
-		Short: "Measure attaching a 1 PiB volume and listing a million volumes",
-		Long: `Measure the time and memory of commands with very large replies, on a cluster of real processes.
-A fully allocated volume is attached, written, read and detached, and a large number of volumes is
-listed. Little data is written, but the metadata needs about 30 GiB of disk space.`,
-		Example: "  cairn bench large\n  cairn bench large --size 64T --volumes 0 -o json",
-		Args:    cobra.NoArgs,
-		RunE:    runBenchmark(&out, &cfg.Config, func(ctx context.Context, _ []string) error { return bench.RunLarge(ctx, cfg) }),
-	})
-	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "directory for the cluster (default: TMPDIR)")
-	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", "1024T", "size of the attached volume; 0 skips this part")
-	cmd.Flags().IntVar(&cfg.Volumes, "volumes", 1_000_000, "number of volumes to list; 0 skips this part")
-	return cmd
-}
-
-func benchMetaCommand() *cobra.Command {
-	var out output.Flag
-	var cfg bench.Config
-	cmd := out.On(&cobra.Command{
-		Use:     "meta",
-		Short:   "Benchmark the metadata service: creates, allocations, reads and leader failover",
-		Example: "  cairn bench meta\n  cairn bench meta --each 10s -o json",
-		Args:    cobra.NoArgs,
-		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunMeta(ctx, cfg) }),
-	})
-	units.SpanVar(cmd.Flags(), &cfg.Each, "each", 5*time.Second, "duration of each workload")
-	return cmd
-}
-
-// benchReaderCommand is a helper process that `cairn bench meta` starts.
-func benchReaderCommand() *cobra.Command {
-	return &cobra.Command{
-		Use: "meta-reader ADDRS TIME", Hidden: true, Args: cobra.ExactArgs(2),
-		Short: "Query the metadata service and print the latency of each reply", Example: "  cairn bench meta-reader 127.0.0.1:7100 5s",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			each, err := time.ParseDuration(args[1])
-			if err != nil {
-				return err
-			}
-			return bench.ReadMeta(cmd.Context(), os.Stdout, strings.Split(args[0], ","), each)
-		},
-	}
-}
-
-func benchNBDCommand() *cobra.Command {
-	var out output.Flag
-	var cfg bench.Config
-	cmd := out.On(&cobra.Command{
-		Use:     "nbd",
-		Short:   "Benchmark the NBD server and compare it with nbdkit and qemu-nbd",
-		Example: "  cairn bench nbd\n  cairn bench nbd --rounds 1 --each 2s -o json",
-		Args:    cobra.NoArgs,
-		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunNBD(ctx, cfg) }),
-	})
-	units.SpanVar(cmd.Flags(), &cfg.Each, "each", 5*time.Second, "duration of each run of a workload")
-	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 3, "number of rounds per workload and server; medians are shown")
 	return cmd
 }
 
@@ -202,19 +127,6 @@ func benchOutageCommand() *cobra.Command {
 	return cmd
 }
 
-func benchPlaceCommand() *cobra.Command {
-	var out output.Flag
-	var cfg bench.PlaceConfig
-	cmd := out.On(&cobra.Command{
-		Use: "place", Short: "Benchmark scheduler decisions, and local against remote reads", Args: cobra.NoArgs,
-		Example: "  cairn bench place --hosts 10000",
-		RunE:    runBenchmark(&out, &cfg.Config, func(ctx context.Context, _ []string) error { return bench.Place(ctx, cfg) }),
-	})
-	cmd.Flags().IntVar(&cfg.Hosts, "hosts", 10_000, "number of hosts in the simulated cluster")
-	cmd.Flags().IntVar(&cfg.Reads, "reads", 4000, "number of reads in each end-to-end round")
-	return cmd
-}
-
 func benchSecureCommand() *cobra.Command {
 	var out output.Flag
 	var cfg bench.Config
@@ -248,49 +160,6 @@ func sizedLoadFlags(cmd *cobra.Command, cfg *bench.Config, rounds int, each time
 	cmd.Flags().IntVar(&cfg.Rounds, "rounds", rounds, "number of rounds per workload; medians are shown")
 	units.SpanVar(cmd.Flags(), &cfg.Each, "each", each, "duration of each run")
 	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", size, "size of the volumes")
-}
-
-func benchSnapshotCommand() *cobra.Command {
-	var out output.Flag
-	var cfg bench.Config
-	cmd := out.On(&cobra.Command{
-		Use:   "snapshot",
-		Short: "Benchmark snapshots and clones of a 1 TiB volume under write load",
-		Long: `Measure snapshots and clones of a fully allocated 1 TiB volume under write load, on a cluster of
-real processes: how long the commands take, and how long writes are paused.
-
-Little data is written, but the file system must be large enough for three such volumes. A sparse
-file system works if its inode tables are initialized and it bypasses the page cache:
-
-  truncate -s 5T big && mkfs.ext4 -q -i 1048576 -E lazy_itable_init=0,lazy_journal_init=0 big
-  mount $(losetup --direct-io=on --find --show big) /mnt`,
-		Example: "  cairn bench snapshot --dir /mnt\n  cairn bench snapshot --dir /mnt --rounds 3 -o json",
-		Args:    cobra.NoArgs,
-		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunSnapshot(ctx, cfg) }),
-	})
-	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "directory for the stores (default: TMPDIR)")
-	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 0, "number of rounds per part (default 10)")
-	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", "1T", "size of the volume; one block of each chunk is written")
-	return cmd
-}
-
-func benchMergeCommand() *cobra.Command {
-	var out output.Flag
-	var cfg bench.Config
-	cmd := out.On(&cobra.Command{
-		Use:   "merge",
-		Short: "Measure what incremental backups and snapshot rotation make the hosts write",
-		Long: `Change 1 % of a full volume, at least 4 MiB, and measure how much each host writes to its disks for
-an incremental backup, and for a new snapshot that replaces the oldest. The directory needs free
-space for four times the size of the volume.`,
-		Example: "  cairn bench merge --size 64M\n  cairn bench merge --size 10G --dir /mnt -o json",
-		Args:    cobra.NoArgs,
-		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunMerge(ctx, cfg) }),
-	})
-	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "directory for the stores (default: TMPDIR)")
-	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 0, "number of rounds per row (default 6)")
-	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", "1G", "size of the volume")
-	return cmd
 }
 
 func benchStoreCommand() *cobra.Command {
