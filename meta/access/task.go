@@ -100,7 +100,8 @@ func checkCall(ctx context.Context, method string, req any) error {
 	case at == nil:
 	case RoleOf(p)&Host == 0:
 		return status.Errorf(status.Permission, "%s may not act as a task: only hosts run tasks", p.Name)
-	case name == "Meta/Backup", name == "Meta/Do/remove_store", name == "HostControl/ReleaseStore", !query && rights()[name]&Operator != 0:
+	case name == "Meta/Backup", name == "Meta/Do/remove_store", name == "HostControl/ReleaseStore", name == "HostControl/MeasureVolume",
+		!query && rights()[name]&Operator != 0:
 		return nil
 	}
 	return Check(p, method, req)

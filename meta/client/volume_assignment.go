@@ -22,6 +22,8 @@ func gives(host string, req any) *pb.GiveVolume {
 		return &pb.GiveVolume{Volume: r.Volume, Host: host}
 	case *pb.BorrowRequest:
 		return &pb.GiveVolume{Volume: r.Volume, Host: host}
+	case *pb.MeasureVolumeRequest:
+		return &pb.GiveVolume{Volume: r.Volume, Host: host}
 	case *pb.RecoverVolumeRequest:
 		return &pb.GiveVolume{Volume: r.Volume, Host: host}
 	case *pb.HandOverVolumeRequest:

@@ -96,15 +96,21 @@ func (w *policyView) dueDrills() (ops []*pb.SchedulePolicy) {
 
 // spareForGuests removes the stores that are too full for a volume if it belongs to a drill.
 func spareForGuests(kv state.KV, v *pb.Volume, stores []StoreView) ([]StoreView, error) {
-	task, owned := strings.CutPrefix(v.Owner, state.OwnerTask+":")
-	if !owned {
-		return stores, nil
-	}
-	if id, err := strconv.ParseUint(task, 10, 64); err != nil || state.TaskByID(kv, id).GetKind() != policy.DrillKind {
+	if owningKind(kv, v) != policy.DrillKind {
 		return stores, nil
 	}
 	if stores = slices.DeleteFunc(stores, func(s StoreView) bool { return s.Space.FillWith(0) >= drillStoreFill }); len(stores) == 0 {
 		return nil, status.Errorf(status.NoSpace, "a drill may not use stores that are %.0f %% full: free or add space", 100*drillStoreFill)
 	}
 	return stores, nil
+}
+
+// owningKind returns the kind of the task that owns a volume, or "".
+func owningKind(kv state.KV, v *pb.Volume) string {
+	task, owned := strings.CutPrefix(v.Owner, state.OwnerTask+":")
+	id, err := strconv.ParseUint(task, 10, 64)
+	if !owned || err != nil {
+		return ""
+	}
+	return state.TaskByID(kv, id).GetKind()
 }

@@ -104,7 +104,7 @@ func (t *Term) place(kv state.KV, op *pb.Allocate, now time.Duration) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	views, err := spareForGuests(kv, v, t.storeViews(kv, v, now))
+	views, err := spareForGuests(kv, v, storesToMeasure(kv, v, t.storeViews(kv, v, now)))
 	if err != nil {
 		return err
 	}

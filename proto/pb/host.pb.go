@@ -6020,7 +6020,7 @@ var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x15proto/pb/rights.proto\x1a\x15proto/pb/reason.proto\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
+	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x15proto/pb/rights.proto\x1a\x15proto/pb/reason.proto\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x16proto/pb/measure.proto\x1a\x19proto/pb/repository.proto\">\n" +
 	"\x12FormatStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05erase\x18\x02 \x01(\bR\x05erase\"\xc9\x01\n" +
@@ -6581,7 +6581,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x0ereceived_bytes\x18\x02 \x01(\x04R\rreceivedBytes\x12\x1d\n" +
 	"\n" +
-	"sent_bytes\x18\x03 \x01(\x04R\tsentBytes2\xd3#\n" +
+	"sent_bytes\x18\x03 \x01(\x04R\tsentBytes2\xab$\n" +
 	"\vHostControl\x12V\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\"\n" +
 	"\x8a\xf1\x1b\x06\n" +
@@ -6699,7 +6699,9 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x05\x02\x03\x04\x06\b\x12L\n" +
 	"\fSlowRequests\x12\x13.cairn.v1.VolumeRef\x1a\x1b.cairn.v1.SlowRequestsReply\"\n" +
 	"\x8a\xf1\x1b\x06\n" +
-	"\x04\x02\x03\x04\x06\x12@\n" +
+	"\x04\x02\x03\x04\x06\x12V\n" +
+	"\rMeasureVolume\x12\x1e.cairn.v1.MeasureVolumeRequest\x1a\x1c.cairn.v1.MeasureVolumeReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12@\n" +
 	"\tShowStore\x12\x12.cairn.v1.StoreRef\x1a\x14.cairn.v1.StoreReply\"\t\x8a\xf1\x1b\x05\n" +
 	"\x03\x02\x03\x04\x12H\n" +
 	"\n" +
@@ -6834,17 +6836,19 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*RenewSeedRequest)(nil),        // 91: cairn.v1.RenewSeedRequest
 	(*PermitKeyRequest)(nil),        // 92: cairn.v1.PermitKeyRequest
 	(*KeyPermit)(nil),               // 93: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),         // 94: cairn.v1.AddStoreRequest
-	(*ListBlockDevicesRequest)(nil), // 95: cairn.v1.ListBlockDevicesRequest
-	(*GrowStoreRequest)(nil),        // 96: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),          // 97: cairn.v1.RepositoryCall
-	(*RenewSeedReply)(nil),          // 98: cairn.v1.RenewSeedReply
-	(*PermitKeyReply)(nil),          // 99: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),           // 100: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),           // 101: cairn.v1.AddStoreReply
-	(*ListBlockDevicesReply)(nil),   // 102: cairn.v1.ListBlockDevicesReply
-	(*GrowStoreReply)(nil),          // 103: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),         // 104: cairn.v1.RepositoryReply
+	(*MeasureVolumeRequest)(nil),    // 94: cairn.v1.MeasureVolumeRequest
+	(*AddStoreRequest)(nil),         // 95: cairn.v1.AddStoreRequest
+	(*ListBlockDevicesRequest)(nil), // 96: cairn.v1.ListBlockDevicesRequest
+	(*GrowStoreRequest)(nil),        // 97: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),          // 98: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),          // 99: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),          // 100: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),           // 101: cairn.v1.FetchKeyReply
+	(*MeasureVolumeReply)(nil),      // 102: cairn.v1.MeasureVolumeReply
+	(*AddStoreReply)(nil),           // 103: cairn.v1.AddStoreReply
+	(*ListBlockDevicesReply)(nil),   // 104: cairn.v1.ListBlockDevicesReply
+	(*GrowStoreReply)(nil),          // 105: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),         // 106: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
 	77,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
@@ -6951,82 +6955,84 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	56,  // 101: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
 	8,   // 102: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
 	8,   // 103: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	3,   // 104: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	4,   // 105: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	1,   // 106: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	94,  // 107: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	95,  // 108: cairn.v1.HostControl.ListBlockDevices:input_type -> cairn.v1.ListBlockDevicesRequest
-	96,  // 109: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	3,   // 110: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	97,  // 111: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	97,  // 112: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	97,  // 113: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	97,  // 114: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
-	16,  // 115: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	12,  // 116: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	18,  // 117: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	14,  // 118: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	12,  // 119: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	12,  // 120: cairn.v1.HostControl.RecordVolume:output_type -> cairn.v1.HostReply
-	12,  // 121: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	12,  // 122: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	12,  // 123: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	12,  // 124: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	12,  // 125: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	12,  // 126: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	12,  // 127: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	23,  // 128: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	12,  // 129: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	12,  // 130: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	98,  // 131: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	24,  // 132: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	25,  // 133: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	12,  // 134: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	28,  // 135: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	30,  // 136: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	70,  // 137: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	33,  // 138: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	12,  // 139: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	12,  // 140: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	12,  // 141: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	12,  // 142: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	12,  // 143: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	12,  // 144: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	37,  // 145: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	12,  // 146: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	43,  // 147: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	66,  // 148: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	66,  // 149: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	12,  // 150: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	12,  // 151: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	55,  // 152: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	55,  // 153: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	55,  // 154: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	20,  // 155: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	12,  // 156: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	12,  // 157: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	12,  // 158: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	99,  // 159: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	100, // 160: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	51,  // 161: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	46,  // 162: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	12,  // 163: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	57,  // 164: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	61,  // 165: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	64,  // 166: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	5,   // 167: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	12,  // 168: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	5,   // 169: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	101, // 170: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	102, // 171: cairn.v1.HostControl.ListBlockDevices:output_type -> cairn.v1.ListBlockDevicesReply
-	103, // 172: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	12,  // 173: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	104, // 174: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	104, // 175: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	104, // 176: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	104, // 177: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
-	115, // [115:178] is the sub-list for method output_type
-	52,  // [52:115] is the sub-list for method input_type
+	94,  // 104: cairn.v1.HostControl.MeasureVolume:input_type -> cairn.v1.MeasureVolumeRequest
+	3,   // 105: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	4,   // 106: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	1,   // 107: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	95,  // 108: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	96,  // 109: cairn.v1.HostControl.ListBlockDevices:input_type -> cairn.v1.ListBlockDevicesRequest
+	97,  // 110: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	3,   // 111: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	98,  // 112: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	98,  // 113: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	98,  // 114: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	98,  // 115: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
+	16,  // 116: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	12,  // 117: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	18,  // 118: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	14,  // 119: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	12,  // 120: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	12,  // 121: cairn.v1.HostControl.RecordVolume:output_type -> cairn.v1.HostReply
+	12,  // 122: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	12,  // 123: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	12,  // 124: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	12,  // 125: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	12,  // 126: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	12,  // 127: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	12,  // 128: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	23,  // 129: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	12,  // 130: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	12,  // 131: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	99,  // 132: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	24,  // 133: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	25,  // 134: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	12,  // 135: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	28,  // 136: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	30,  // 137: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	70,  // 138: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	33,  // 139: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	12,  // 140: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	12,  // 141: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	12,  // 142: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	12,  // 143: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	12,  // 144: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	12,  // 145: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	37,  // 146: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	12,  // 147: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	43,  // 148: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	66,  // 149: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	66,  // 150: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	12,  // 151: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	12,  // 152: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	55,  // 153: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	55,  // 154: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	55,  // 155: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	20,  // 156: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	12,  // 157: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	12,  // 158: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	12,  // 159: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	100, // 160: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	101, // 161: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	51,  // 162: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	46,  // 163: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	12,  // 164: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	57,  // 165: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	61,  // 166: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	64,  // 167: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	102, // 168: cairn.v1.HostControl.MeasureVolume:output_type -> cairn.v1.MeasureVolumeReply
+	5,   // 169: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	12,  // 170: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	5,   // 171: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	103, // 172: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	104, // 173: cairn.v1.HostControl.ListBlockDevices:output_type -> cairn.v1.ListBlockDevicesReply
+	105, // 174: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	12,  // 175: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	106, // 176: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	106, // 177: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	106, // 178: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	106, // 179: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
+	116, // [116:180] is the sub-list for method output_type
+	52,  // [52:116] is the sub-list for method input_type
 	52,  // [52:52] is the sub-list for extension type_name
 	52,  // [52:52] is the sub-list for extension extendee
 	0,   // [0:52] is the sub-list for field type_name
@@ -7045,6 +7051,7 @@ func file_proto_pb_host_proto_init() {
 	file_proto_pb_nic_proto_init()
 	file_proto_pb_migration_proto_init()
 	file_proto_pb_disk_proto_init()
+	file_proto_pb_measure_proto_init()
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_host_proto_msgTypes[48].OneofWrappers = []any{}
 	file_proto_pb_host_proto_msgTypes[53].OneofWrappers = []any{}

@@ -73,6 +73,7 @@ const (
 	HostControl_DiffVolume_FullMethodName       = "/cairn.v1.HostControl/DiffVolume"
 	HostControl_VolumeStats_FullMethodName      = "/cairn.v1.HostControl/VolumeStats"
 	HostControl_SlowRequests_FullMethodName     = "/cairn.v1.HostControl/SlowRequests"
+	HostControl_MeasureVolume_FullMethodName    = "/cairn.v1.HostControl/MeasureVolume"
 	HostControl_ShowStore_FullMethodName        = "/cairn.v1.HostControl/ShowStore"
 	HostControl_ScrubStore_FullMethodName       = "/cairn.v1.HostControl/ScrubStore"
 	HostControl_FormatStore_FullMethodName      = "/cairn.v1.HostControl/FormatStore"
@@ -187,6 +188,8 @@ type HostControlClient interface {
 	VolumeStats(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*VolumeStatsReply, error)
 	// SlowRequests lists the slowest requests of the last minute or two.
 	SlowRequests(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*SlowRequestsReply, error)
+	// MeasureVolume times requests to a scratch volume, which it overwrites. The calling task must own the volume.
+	MeasureVolume(ctx context.Context, in *MeasureVolumeRequest, opts ...grpc.CallOption) (*MeasureVolumeReply, error)
 	// ShowStore describes one store of this host.
 	ShowStore(ctx context.Context, in *StoreRef, opts ...grpc.CallOption) (*StoreReply, error)
 	// ScrubStore starts a scrub of a store, or changes its rate.
@@ -763,6 +766,16 @@ func (c *hostControlClient) SlowRequests(ctx context.Context, in *VolumeRef, opt
 	return out, nil
 }
 
+func (c *hostControlClient) MeasureVolume(ctx context.Context, in *MeasureVolumeRequest, opts ...grpc.CallOption) (*MeasureVolumeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MeasureVolumeReply)
+	err := c.cc.Invoke(ctx, HostControl_MeasureVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostControlClient) ShowStore(ctx context.Context, in *StoreRef, opts ...grpc.CallOption) (*StoreReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StoreReply)
@@ -1004,6 +1017,8 @@ type HostControlServer interface {
 	VolumeStats(context.Context, *VolumeRef) (*VolumeStatsReply, error)
 	// SlowRequests lists the slowest requests of the last minute or two.
 	SlowRequests(context.Context, *VolumeRef) (*SlowRequestsReply, error)
+	// MeasureVolume times requests to a scratch volume, which it overwrites. The calling task must own the volume.
+	MeasureVolume(context.Context, *MeasureVolumeRequest) (*MeasureVolumeReply, error)
 	// ShowStore describes one store of this host.
 	ShowStore(context.Context, *StoreRef) (*StoreReply, error)
 	// ScrubStore starts a scrub of a store, or changes its rate.
@@ -1191,6 +1206,9 @@ func (UnimplementedHostControlServer) VolumeStats(context.Context, *VolumeRef) (
 }
 func (UnimplementedHostControlServer) SlowRequests(context.Context, *VolumeRef) (*SlowRequestsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SlowRequests not implemented")
+}
+func (UnimplementedHostControlServer) MeasureVolume(context.Context, *MeasureVolumeRequest) (*MeasureVolumeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method MeasureVolume not implemented")
 }
 func (UnimplementedHostControlServer) ShowStore(context.Context, *StoreRef) (*StoreReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ShowStore not implemented")
@@ -2146,6 +2164,24 @@ func _HostControl_SlowRequests_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_MeasureVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MeasureVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).MeasureVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_MeasureVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).MeasureVolume(ctx, req.(*MeasureVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HostControl_ShowStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(StoreRef)
 	if err := dec(in); err != nil {
@@ -2510,6 +2546,10 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SlowRequests",
 			Handler:    _HostControl_SlowRequests_Handler,
+		},
+		{
+			MethodName: "MeasureVolume",
+			Handler:    _HostControl_MeasureVolume_Handler,
 		},
 		{
 			MethodName: "ShowStore",

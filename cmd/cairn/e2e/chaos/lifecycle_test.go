@@ -38,6 +38,7 @@ var readOnly = []string{
 var notInLifecycle = map[string][]string{
 	"it is `store retire --undo`":                                                                 {"store resume"},
 	"every round sets up and runs its cluster with them":                                          {"config new", "config key", "host run", "meta run"},
+	"it changes only scratch volumes of its own":                                                  {"bench cluster"},
 	"they make a cluster of their own":                                                            {"up", "down", "demo", "bench", "chaos", "net lab"},
 	"they need a guest agent, libvirt or more hosts; their own tests and the simulator have them": {"vm exec", "host witnesses", "libvirt"},
 	"they change a VM's transports or networks, which the test's guest does not use":              {"vm disk set", "vm nic set", "vm network create", "vm network rm"},

@@ -30,6 +30,7 @@ func propertiesOf(cmd *cobra.Command) properties {
 // commands is indexed by primary name. A command without properties needs no row.
 var commands = map[string]properties{
 	"backup create":    {volumes: allButLast},
+	"bench cluster":    {machines: true},
 	"host ban":         {machines: true, done: "host %s is permanently banned"},
 	"host drain":       {machines: true},
 	"host maintenance": {machines: true},

@@ -20,8 +20,9 @@ var withoutRoute = map[string][]string{
 		"store dump", "store rescue", "support", "up", "upgrade rollback", "version",
 		"backup attach", "volume backup export", "volume export", "volume import",
 	},
-	"a client polls GET /tasks/{id}": {"task wait"},
-	"served by a streaming endpoint": {"vm console", "vm display"},
+	"an acceptance test that an administrator runs by hand": {"bench cluster"},
+	"a client polls GET /tasks/{id}":                        {"task wait"},
+	"served by a streaming endpoint":                        {"vm console", "vm display"},
 }
 
 // TestEveryCommandHasHTTPRouteOrReason keeps the HTTP API from silently falling behind the

@@ -52,7 +52,7 @@ func addCommands(c *command.Cluster, root *cobra.Command) {
 		command.Group(net.Command(c), chaoscmd.NetLab(c.LocalDir)), net.Route(c), cluster.Upgrade(c))
 	add("Users and security", user.Command(c), user.Login(), user.Logout(c), user.API(c), user.Secure(c), tenant.Command(c), key.Command(c))
 	add("Integrations", device.CSI(c), libvirt.Command())
-	add("Testing", bench.Command(), chaoscmd.Command(), chaoscmd.Demo())
+	add("Testing", bench.Command(c), chaoscmd.Command(), chaoscmd.Demo())
 	add("Other", versionCommand(), manualCommand())
 	root.SetHelpCommandGroupID("Other")
 	root.SetCompletionCommandGroupID("Other")

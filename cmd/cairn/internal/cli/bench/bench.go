@@ -1,5 +1,6 @@
 // Package bench implements `cairn bench` and `cairn place simulate`. It translates flags and prints
-// results; the benchmarks themselves are in the packages below chaos.
+// results; the benchmarks themselves are in the packages below chaos, except for
+// `cairn bench cluster`, which is an operation of package clusterops.
 package bench
 
 import (
@@ -16,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/bench"
 	"github.com/cairnstore/cairn/chaos/bench/outage"
 	"github.com/cairnstore/cairn/chaos/rig/cell"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/host"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -34,7 +36,7 @@ func runBenchmark(o *output.Flag, cfg *bench.Config, run func(ctx context.Contex
 }
 
 // Command returns `cairn bench`.
-func Command() *cobra.Command {
+func Command(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	var cfg bench.VolumesConfig
 	cmd := out.On(&cobra.Command{
@@ -45,7 +47,7 @@ func Command() *cobra.Command {
 	loadFlags(cmd, &cfg.Config, 3, 2*time.Second)
 	cmd.Flags().StringSliceVar(&cfg.Beside, "beside", nil, "other systems to compare with: "+strings.Join(bench.Others, ", "))
 	cmd.Flags().StringVar(&cfg.Only, "only", "", "substring that selects workloads by name")
-	cmd.AddCommand(benchProductionCommand(), benchCasesCommand(), benchIndexCommand(), benchIdleCommand(), benchRestartCommand(), benchVhostCommand(),
+	cmd.AddCommand(benchClusterCommand(c), benchProductionCommand(), benchCasesCommand(), benchIndexCommand(), benchIdleCommand(), benchRestartCommand(), benchVhostCommand(),
 		benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchResticCommand(), benchSecureCommand(), benchReleaseCommand(), benchVMCommand(),
 		benchGatewayCommand(), benchVictimCommand())
 	return cmd

@@ -32,6 +32,8 @@ func taskQuestion(ctx context.Context, at *pb.TaskAttempt, method string, req an
 		call.Host = host
 	}
 	switch r := req.(type) {
+	case *pb.MeasureVolumeRequest: // like a detach, it is allowed only for a volume that the task owns
+		call.Method, call.Volume = "DetachVolume", r.Volume
 	case interface{ GetVolume() string }:
 		call.Volume = r.GetVolume()
 	case *pb.RecordVolumeRequest:
