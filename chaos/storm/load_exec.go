@@ -47,7 +47,8 @@ type workload struct {
 	failure   error
 
 	mu      sync.Mutex // guards the fields below
-	away    int        // outages that have not ended
+	excused int        // outages that are announced, and have not ended
+	away    int        // those of them that have begun
 	outages int
 	kill    context.CancelFunc // of the step that runs
 	ending  bool               // the faults are over
@@ -111,7 +112,7 @@ func (w *workload) run(ctx context.Context) (err error) {
 		}
 		kill()
 		w.mu.Lock()
-		void, ending := away || w.outages > outages, w.ending
+		void, ending := away || w.outages > outages || err != nil && w.excused > 0, w.ending
 		w.mu.Unlock()
 		switch {
 		case void:
@@ -171,8 +172,8 @@ func (w *workload) exec(ctx context.Context, line, command string) error {
 	return nil
 }
 
-// outage announces that the program's machine is about to go down. The caller must call down when it has, and
-// then up when the volume can be attached again.
+// outage announces that the program's machine is about to go down, which excuses its failures. The caller must
+// call down when it has, and then up when the volume can be attached again.
 func (w *workload) outage() (down, up func()) {
 	if w == nil {
 		return func() {}, func() {}
@@ -184,8 +185,12 @@ func (w *workload) outage() (down, up func()) {
 			f()
 		}
 	}
-	locked(func() { w.away, w.outages = w.away+1, w.outages+1 })()
-	return locked(func() { w.kill() }), locked(func() { w.away-- })
+	locked(func() { w.excused++ })()
+	down = locked(func() {
+		w.away, w.outages = w.away+1, w.outages+1
+		w.kill()
+	})
+	return down, locked(func() { w.away, w.excused = w.away-1, w.excused-1 })
 }
 
 // awaitProgress returns once the program has printed something or succeeded.
