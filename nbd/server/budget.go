@@ -48,9 +48,8 @@ func (c *conn) await(try func() grant) (g grant, err error) {
 	if err := c.submit(); err != nil { // the requests that hold the budget must be in flight
 		return g, err
 	}
-	if loop.Leave(c.nc); !c.late && c.waitedAt < c.readAt {
-		c.siblingsSeen = c.siblings.opened.Load()
-	}
+	loop.Leave(c.nc)
+	c.stopReading()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stalled, c.waiting = false, true

@@ -64,3 +64,27 @@ func TestLateWrite(t *testing.T) {
 		})
 	}
 }
+
+// An empty socket proves nothing over TCP: more of the requests that the client has given up may still arrive.
+func TestLateWriteThatArrivesAfterAPause(t *testing.T) {
+	m := newMemory(2 << 20)
+	s := serve(t, server.Config{Exports: exports{"v": m}, MaxRequests: 1, Unread: time.Hour})
+	other, nc := rawTransmission(t, "tcp", s.tcp, "v"), rawTransmission(t, "tcp", s.tcp, "v")
+	write := func(value byte) []byte {
+		return append(nbd.AppendRequest(nil, nbd.Request{Type: nbd.CmdWrite, Off: 1 << 20, Len: 1}), value)
+	}
+	m.hold()
+	mustWrite(t, nc, append(write4k(1, 0), write4k(2, 1)...))
+	waitFor(t, "the second write to wait", func() bool { return s.Waiting() == 1 })
+	s.OutwaitUnread()
+	mustWrite(t, other, write(2))
+	waitFor(t, "the other write", func() bool { return m.kept() == 2 })
+	m.letGo()
+	simple(t, nc)
+	simple(t, nc)
+	mustWrite(t, nc, write(1))
+	waitFor(t, "the older write", func() bool { return s.Conns("v") == 1 || m.at(1<<20, 1)[0] == 1 })
+	if m.at(1<<20, 1)[0] != 2 {
+		t.Error("it has overwritten the newer one")
+	}
+}

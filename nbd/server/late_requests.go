@@ -44,6 +44,13 @@ func (c *conn) join(others []*conn) {
 	c.siblings.opened.Add(1)
 }
 
+// stopReading notes which connections the client had when the server began to leave this one unread.
+func (c *conn) stopReading() {
+	if !c.late && c.waitedAt < c.readAt {
+		c.siblingsSeen = c.siblings.opened.Load()
+	}
+}
+
 // noteLate records whether waiting for the budget has left requests unread for too long.
 func (c *conn) noteLate() {
 	if c.s.now()-c.readAt >= c.s.cfg.Unread {
@@ -68,7 +75,8 @@ func (c *conn) setLate(late bool) {
 }
 
 // mayBeGivenUp reports whether the client may have sent late requests again: it has closed the connection, or
-// has opened another one since. A connection is late until its socket is empty.
+// has opened another one since. A connection is late until its socket is empty. One of several over TCP stays
+// late, because more old requests may be in the client's buffer.
 func (c *conn) mayBeGivenUp() bool {
 	if !c.late {
 		return false
@@ -77,7 +85,7 @@ func (c *conn) mayBeGivenUp() bool {
 	if events&^unix.POLLIN != 0 || c.siblings.opened.Load() > c.siblingsSeen || c.overtaken() {
 		return true
 	}
-	if events == 0 && c.r == c.w && !c.waiting {
+	if events == 0 && c.r == c.w && !c.waiting && (!c.tcp || c.siblings.opened.Load() == 1) {
 		c.setLate(false)
 	}
 	return false

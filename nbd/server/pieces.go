@@ -21,6 +21,12 @@ type series struct {
 // takeInPieces performs a request, unless kind refuses it, and answers it.
 func (c *conn) takeInPieces(req nbd.Request, kind status.Kind) error {
 	s, at := &series{whole: req, chunks: c.validator.Structured && req.Flags&nbd.CmdDF == 0, failed: kind}, c.readAt
+	c.stopReading()
+	c.mu.Lock()
+	if c.leaving == leaveRefusing {
+		s.failed = status.Shutdown
+	}
+	c.mu.Unlock()
 	rest := req
 	if req.Type == nbd.CmdCache { // only a hint
 		rest.Len = 0
