@@ -13,9 +13,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/hooks"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -34,7 +36,10 @@ type Scenario struct {
 	Output io.Writer // receives the run as a scenario, and its messages; may be nil
 }
 
-// Play runs a scenario on a new cluster, and returns an error unless it passes. It needs no Isolate.
+var roundLine = regexp.MustCompile(`(?m)^[ \t]*round\b`)
+
+// Play runs a scenario on a new cluster, and returns an error unless it passes. Every round has the hooks. It
+// waits a little for one that still runs at the end, and needs no Isolate.
 func Play(ctx context.Context, s Scenario) (err error) {
 	bin, err := exec.LookPath(cmp.Or(s.Bin, os.Getenv("CAIRN_BIN"), "cairn"))
 	if err != nil {
@@ -46,8 +51,9 @@ func Play(ctx context.Context, s Scenario) (err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	text, turn := s.Text, new(sync.Mutex)
+	var serving sync.WaitGroup
+	defer func() { cancel(); waitAtMost(&serving, stopMaxWait) }()
+	lines, turn := "", new(sync.Mutex)
 	for line, hook := range map[string]Hook{"load": s.Load, "verify": s.Verify} {
 		if hook == nil {
 			continue
@@ -57,9 +63,10 @@ func Play(ctx context.Context, s Scenario) (err error) {
 			return err
 		}
 		defer l.Close()
-		go hooks.Serve(ctx, l, turn, hook)
-		text += fmt.Sprintf("\n%s exec %s chaos hook %s", line, ids.ShellWord(bin), ids.ShellWord(l.Addr().String()))
+		serving.Go(func() { hooks.Serve(ctx, l, turn, hook) })
+		lines += fmt.Sprintf("%s exec %s chaos hook %s\n", line, ids.ShellWord(bin), ids.ShellWord(l.Addr().String()))
 	}
+	text := roundLine.ReplaceAllLiteralString(s.Text, lines+"round") + "\n" + lines
 	file, history := filepath.Join(dir, "go-test.txt"), ""
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		return err
@@ -77,4 +84,14 @@ func Play(ctx context.Context, s Scenario) (err error) {
 		return fmt.Errorf("`cairn chaos run` failed: %w\n%s", cmp.Or(ctx.Err(), err), text)
 	}
 	return nil
+}
+
+// waitAtMost gives up on a hook that hangs, which the run has reported.
+func waitAtMost(wg *sync.WaitGroup, most time.Duration) {
+	done := make(chan struct{})
+	go func() { wg.Wait(); close(done) }()
+	select {
+	case <-done:
+	case <-time.After(most):
+	}
 }

@@ -36,7 +36,7 @@ func TestPlayCallsTheHooks(t *testing.T) {
 	t.Parallel()
 	var runs atomic.Int32
 	var ended atomic.Bool
-	err := cluster.Play(t.Context(), cluster.Scenario{Bin: testenv.Binary(t), Text: "hosts 1\nmetas 1\nload blocks 500\nthen unplug all",
+	err := cluster.Play(t.Context(), cluster.Scenario{Bin: testenv.Binary(t), Text: "hosts 1\nmetas 1\nload blocks 500\nthen unplug all\nround\nthen kill host",
 		Load: func(ctx context.Context, uri string) error {
 			if runs.Add(1) == 1 {
 				return writeSevens(ctx, uri)

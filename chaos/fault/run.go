@@ -184,6 +184,9 @@ func (r *runner) breaks(ctx context.Context, d Done) error {
 	}
 	r.background(func() error {
 		undo, err := b.Break(ctx, d.Action, d.Name)
+		if err != nil && !isAbsent(err) {
+			r.log(d) // a replay needs the fault that has failed the run
+		}
 		if err = r.finish(d, err); undo == nil {
 			return err
 		}

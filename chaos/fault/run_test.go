@@ -154,3 +154,19 @@ func TestRunEndsOnFailedPause(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// losesData is a Breaker whose check after each fault fails.
+type losesData struct{ fakeCluster }
+
+func (*losesData) Break(context.Context, Action, string) (func() error, error) {
+	return nil, errors.New("data is lost")
+}
+
+func TestRunRecordsTheFaultThatFailsIt(t *testing.T) {
+	var last string
+	err := Run(t.Context(), Config{Scheduler: scheduler(t, "at 1s unplug all", 3), Cluster: &losesData{}, Clock: &stepClock{end: time.Minute},
+		Log: func(d Done) { last = d.String() }})
+	if err == nil || last != "at 1s unplug all" {
+		t.Errorf("the last line is %q: %v", last, err)
+	}
+}

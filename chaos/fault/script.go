@@ -175,6 +175,9 @@ func (r *Rule) parseFor(rest []string) error {
 	if u.Hosts && (r.Target == KindMeta || r.Target == leader) {
 		return invalid("%s applies only to hosts, not to metadata nodes", r.Do)
 	}
+	if r.Target == All && r.Do != Kill && r.Do != Pause && r.Do != Unplug {
+		return invalid("only kill, pause and unplug apply to all: write a line for each node")
+	}
 	if u.Lasts {
 		if len(rest) == 0 || len(rest) > 1 && u.How == "" {
 			return invalid("%s needs a duration after its target, and nothing after that", r.Do)

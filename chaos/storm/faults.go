@@ -56,10 +56,10 @@ func (r *rig) reattach(ctx context.Context, do fault.Verb, name string) error {
 	if do == fault.Move {
 		how = "--hand-over"
 	}
-	down, up := r.round.own.outage() // it starts again on the new host
-	defer up()
-	defer down()
-	if err := r.give(ctx, name, how, "--force"); err != nil {
+	err := r.give(ctx, name, how, "--force")
+	down, up := r.workloadOn(name).outage() // it follows, by starting again on the new host
+	down()
+	if up(); err != nil {
 		return status.Errorf(status.Unavailable, "the volume was not moved: %s", short(err)) // the target may be down
 	}
 	return nil

@@ -63,9 +63,10 @@ func (p *play) startWorkload(ctx context.Context) error {
 	name := fmt.Sprintf("%sexec-%d", p.rig.prefix, p.x.Number)
 	w := &workload{commands: newCommands(p.rig, p.x.Number), volume: name, dir: filepath.Join(p.rig.run(), name),
 		load: l.Command, verify: p.sc.Verify, patience: cmp.Or(p.sc.Patience, defaultPatience), done: make(chan struct{}), kill: func() {}}
-	if _, err := w.ask(ctx, p.createVolume(name)...); err != nil {
+	if _, err := w.ask(context.WithoutCancel(ctx), p.createVolume(name)...); err != nil {
 		return err
 	}
+	p.rig.programVolume = name
 	if err := errors.Join(os.MkdirAll(w.dir, 0o700), w.attach(ctx)); err != nil {
 		return err
 	}
@@ -228,18 +229,11 @@ func (w *workload) finish(ctx context.Context) error {
 	if w.failure != nil {
 		return w.failure
 	}
-	_, detached := w.ask(ctx, "volume", "detach", w.volume, "--force")
-	_, removed := w.ask(ctx, "volume", "rm", w.volume, "--now")
-	return errors.Join(detached, removed, os.RemoveAll(w.dir))
-}
-
-func (w *workload) ended() bool {
-	select {
-	case <-w.done:
-		return true
-	default:
-		return false
+	if err := w.r.removeVolume(context.WithoutCancel(ctx), w.volume); err != nil {
+		return err
 	}
+	w.r.programVolume = ""
+	return os.RemoveAll(w.dir)
 }
 
 // halt kills the program, and returns the end of its output.

@@ -87,16 +87,3 @@ func (f *remoteCluster) Break(ctx context.Context, a fault.Action, name string) 
 	}
 	return f.Cluster.Break(ctx, a, name)
 }
-
-// removeVolume removes the volume under test. The loads remove their own volumes.
-func (f *remoteCluster) removeVolume(ctx context.Context) error {
-	c := newCommands(f.r, 0)
-	_, err := c.ask(ctx, "volume", "detach", f.r.volume(), "--force")
-	if err == nil {
-		_, err = c.ask(ctx, "volume", "rm", f.r.volume(), "--now")
-	}
-	if err != nil {
-		return fmt.Errorf("cannot remove the volume %s: %w", f.r.volume(), err)
-	}
-	return nil
-}

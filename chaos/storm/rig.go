@@ -3,6 +3,7 @@ package storm
 import (
 	"context"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"time"
 
@@ -19,7 +20,8 @@ type rig struct {
 	remote *remoteCluster // nil if the run started the cluster itself
 	prefix string         // of the run's volume names
 
-	where volumeTracker
+	where         volumeTracker
+	programVolume string // of the load exec; "" if there is none. It changes only while no fault is active.
 
 	meta *client.Client // for queries that have no command; nil for a remote cluster
 
@@ -91,12 +93,24 @@ func (r *rig) breaker() fault.Cluster {
 // volume returns the name of the volume under test.
 func (r *rig) volume() string { return r.prefix + "v" }
 
-// volumes returns that volume, and the one of the user's program while that is in use.
+// volumes returns that volume, and the one of the user's program while that exists.
 func (r *rig) volumes() []string {
-	if w := r.round.own; w != nil && !w.ended() {
-		return []string{r.volume(), w.volume}
+	if r.programVolume != "" {
+		return []string{r.volume(), r.programVolume}
 	}
 	return []string{r.volume()}
+}
+
+func (r *rig) removeVolume(ctx context.Context, name string) error {
+	c := newCommands(r, 0)
+	_, err := c.ask(ctx, "volume", "detach", name, "--force")
+	if err == nil {
+		_, err = c.ask(ctx, "volume", "rm", name, "--now")
+	}
+	if err != nil {
+		return fmt.Errorf("cannot remove the volume %s: %w", name, err)
+	}
+	return nil
 }
 
 // run returns a directory for sockets and other files of the loads.

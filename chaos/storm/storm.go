@@ -14,6 +14,7 @@ import (
 	"io"
 	"math"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
@@ -206,9 +207,11 @@ func (s *storm) end(ctx context.Context, failure error) (err error) {
 		err = s.rig.handLogs(s.cfg.Logs)
 	case s.rig.remote == nil:
 	case s.rep.Verdict == report.Failed && s.rep.Trouble == "":
-		fmt.Fprintf(s.cfg.Talk, "the volume %s was kept for analysis\n", s.rig.volume())
-	default:
-		err = s.rig.remote.removeVolume(context.WithoutCancel(ctx))
+		fmt.Fprintf(s.cfg.Talk, "the volume %s was kept for analysis\n", strings.Join(s.rig.volumes(), " and "))
+	default: // the other loads remove their own volumes
+		for _, name := range s.rig.volumes() {
+			err = errors.Join(err, s.rig.removeVolume(context.WithoutCancel(ctx), name))
+		}
 	}
 	return errors.Join(err, s.rig.close())
 }

@@ -123,6 +123,7 @@ func TestParseErrors(t *testing.T) {
 		"then system-full meta 1s 5%":      `for example, write system-full host 5s 40M`,
 		"then system-slow meta leader":     `needs a duration`,
 		"then system-read-only host 1s 2s": `and nothing after that`,
+		"at 1s lose all 5s":                `only kill, pause and unplug apply to all`,
 		"play":                             `name the scenarios`,
 		"play crashes\nload blocks":        `cannot have its own faults or loads`,
 		"every 3s melt host":               `line 3, "every 3s melt host": unknown fault "melt"`,
