@@ -137,13 +137,11 @@ func Can(r fault.Rule) error {
 	_, ofNetwork := packetRules[r.Do]
 	switch {
 	case r.Do == fault.Cut && r.How != "" && r.How != "in" && r.How != "out":
-	case ofNetwork && r.Target != fault.All:
+	case ofNetwork:
 		return nil
 	case strings.HasPrefix(r.Target, fault.KindSpine):
 		return status.Errorf(status.Unsupported, "%q: a spine takes only network faults: use cut, drop, throttle, narrow or reset", r)
-	case r.Do == fault.Kill, r.Do == fault.Pause:
-		return nil
-	case r.Target != fault.All && slices.Contains([]fault.Verb{fault.Hold, fault.Restart, fault.Steal, fault.Move}, r.Do):
+	case slices.Contains([]fault.Verb{fault.Kill, fault.Pause, fault.Hold, fault.Restart, fault.Steal, fault.Move}, r.Do):
 		return nil
 	}
 	return status.Errorf(status.Unsupported, "%q needs a cluster that the run starts itself: on other machines, use kill, pause, hold, restart, "+

@@ -218,7 +218,7 @@ func TestFaultsUndoThemselves(t *testing.T) {
 func TestSupportedFaults(t *testing.T) {
 	for line, can := range map[string]bool{
 		"kill all": true, "hold meta leader 1s": true, "cut host 1s out": true, "narrow spine 1s": true, "steal host": true,
-		"wipe host": false, "unplug all": false, "flip host 1s": false, "cut host 1s one": false, "cut all 1s": false, "kill spine-1": false,
+		"wipe host": false, "unplug all": false, "flip host 1s": false, "cut host 1s one": false, "kill spine-1": false,
 	} {
 		s, err := fault.Parse("at 1s " + line)
 		if err != nil {
