@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"math"
@@ -34,6 +35,23 @@ func (g *Gateway) AwaitSaved() {
 	defer cancel()
 	g.survivors.awaitSaved(ctx)
 }
+
+// CheckSaved is AwaitSaved with another timeout, and returns an error unless the record is saved.
+func (g *Gateway) CheckSaved(timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(g.ctx, timeout)
+	defer cancel()
+	s := &g.survivors
+	s.awaitSaved(ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.failed || ctx.Err() != nil {
+		return fmt.Errorf("cannot save %s: free space on its disk, or repair it", s.path)
+	}
+	return nil
+}
+
+// RecordLost reports whether the last process's record could not be read.
+func (g *Gateway) RecordLost() bool { return g.survivors.unreadable }
 
 // SaveBindings begins to save Config.Bindings.
 func (g *Gateway) SaveBindings() {

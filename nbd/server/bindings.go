@@ -5,13 +5,18 @@ package server
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
+	"math"
 	"net"
 	"sync"
+	"syscall"
 
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // maxBindings limits Bindings. Beyond it, the client that has been away for longest is forgotten.
@@ -21,8 +26,10 @@ const maxBindings = 8192
 // may come back. A client that closes its connection gives its binding up. The JSON form is meant for
 // the server's next process. The zero value is empty.
 type Bindings struct {
-	Changed    func() // if set, it is called when the JSON form has changed
-	AwaitSaved func() // if set, it is called before a client is served, and waits for what Changed has begun
+	Changed func() // if set, it is called when the JSON form has changed
+	// AwaitSaved, if set, is called before a client is served, and waits for what Changed has begun. lasting
+	// means that the client is new and can outlive a reboot. An error refuses a client that was never saved.
+	AwaitSaved func(lasting bool) error
 	Hint       string // ends the refusal of a client
 
 	mu   sync.Mutex // guards the fields below
@@ -51,9 +58,10 @@ type bound struct {
 	// Others is the number of connections beyond the first, open or lost. It is only set in the JSON form.
 	Others int `json:"others,omitempty"`
 
-	conns int    // that are open
-	lost  int    // connections that the client did not close, and that no other has replaced
-	used  uint64 // Bindings.uses at the last open
+	conns   int    // that are open
+	lost    int    // connections that the client did not close, and that no other has replaced
+	used    uint64 // Bindings.uses at the last open
+	unsaved bool
 
 	// standIns is the number of lost writable connections whose replacements may have come from other programs
 	// of the same peer. Once one of those has written, they are taken for the lost ones.
@@ -82,35 +90,55 @@ func (p peer) gone() bool {
 		return false
 	}
 	now, err := linux.ReadProcess(p.PID)
-	return err != nil || now.Started != p.Started
+	return unseen(err) || err == nil && now.Started != p.Started
+}
+
+// unseen reports whether an error means that a process has ended or is hidden, and not that it could not be read just now.
+func unseen(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH) || errors.Is(err, fs.ErrPermission)
 }
 
 // peer identifies the connection's client. A certificate stays with a machine whose address changes.
-func (c *conn) peer() peer {
+func (c *conn) peer() (peer, error) {
 	nc := underTLS(c.nc)
 	if c.tcp {
 		if len(c.who.Names) > 0 {
-			return peer{Name: "certificate " + c.who.Names[0]}
+			return peer{Name: "certificate " + c.who.Names[0]}, nil
 		}
 		host, _, _ := net.SplitHostPort(c.addr)
-		return peer{Name: "address " + host}
+		return peer{Name: "address " + host}, nil
 	}
 	p, cred := peer{Boot: thisBoot(), Guest: c.only != nil}, credentials(nc)
 	if process, err := linux.ReadProcess(int(cred.Pid)); err == nil {
 		p.PID, p.Started = int(cred.Pid), process.Started
-	} else { // it is in another PID namespace
+	} else if unseen(err) { // it is in another PID namespace
 		p.Name = fmt.Sprint("user ", cred.Uid)
+	} else {
+		return p, status.Errorf(status.Shutdown, "cannot identify the client just now: %w", err)
 	}
-	return p
+	return p, nil
 }
 
-func (b *Bindings) of(who clientExport) ids.Binding {
+// unknownClients is the entry that stands for the remote clients of a record that was lost.
+var unknownClients = clientExport{Client: peer{Name: "unknown"}}
+
+// Lose notes that the last process's record cannot be read. Remote clients are refused until Forget.
+func (b *Bindings) Lose() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.all = map[clientExport]*bound{unknownClients: {clientExport: unknownClients, used: math.MaxUint64}}
+}
+
+func (b *Bindings) of(who clientExport, remote bool) (ids.Binding, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if e := b.all[who]; e != nil {
-		return e.Binding
+		return e.Binding, nil
 	}
-	return ids.Binding{}
+	if remote && b.all[unknownClients] != nil {
+		return ids.Binding{}, status.Errorf(status.Permission, "the record of which client had which volume is lost: stop all TCP clients of this host%s", b.Hint)
+	}
+	return ids.Binding{}, nil
 }
 
 // update calls change with the lock held, and then Changed if it returns true.
@@ -127,13 +155,13 @@ func (b *Bindings) update(change func() bool) {
 }
 
 // open records a connection, and returns the function that records its end.
-func (b *Bindings) open(who clientExport, now ids.Binding, writable bool) (closed func(byClient, wrote bool)) {
+func (b *Bindings) open(who clientExport, now ids.Binding, writable, remote bool) (closed func(byClient, wrote bool), err error) {
 	var e *bound
-	var standIn bool
+	var standIn, unsaved bool
 	b.update(func() bool {
 		if e = b.all[who]; e == nil {
 			b.makeRoom()
-			e = &bound{clientExport: who}
+			e = &bound{clientExport: who, unsaved: true}
 			b.all[who] = e
 		}
 		was, others := e.Binding, e.others()
@@ -147,12 +175,18 @@ func (b *Bindings) open(who clientExport, now ids.Binding, writable bool) (close
 		}
 		b.uses++
 		e.Binding, e.conns, e.used = now, e.conns+1, b.uses
-		return was != now || others != e.others()
+		unsaved = e.unsaved
+		return unsaved || was != now || others != e.others()
 	})
 	if b.AwaitSaved != nil {
-		b.AwaitSaved()
+		err = b.AwaitSaved(unsaved && remote)
 	}
-	return func(byClient, wrote bool) { b.close(e, standIn, byClient, wrote) }
+	if err != nil && unsaved {
+		b.close(e, standIn, true, false)
+		return nil, fmt.Errorf("a new client is refused, because after a restart it could reconnect to another volume of the same name: %w", err)
+	}
+	b.update(func() bool { e.unsaved = false; return false })
+	return func(byClient, wrote bool) { b.close(e, standIn, byClient, wrote) }, nil
 }
 
 func (b *Bindings) close(e *bound, standIn, byClient, wrote bool) {
@@ -206,7 +240,7 @@ func (b *Bindings) forget(export string, guests bool) {
 	b.update(func() bool {
 		before := len(b.all)
 		maps.DeleteFunc(b.all, func(who clientExport, e *bound) bool {
-			return who.Export == export && e.conns == 0 && (who.Client.Guest || !guests)
+			return (who.Export == export || who == unknownClients) && e.conns == 0 && (who.Client.Guest || !guests)
 		})
 		return len(b.all) < before
 	})
@@ -223,13 +257,14 @@ func (b *Bindings) MarshalJSON() ([]byte, error) {
 	return json.Marshal(list)
 }
 
-// UnmarshalJSON implements json.Unmarshaler. It leaves out the processes that have ended.
+// UnmarshalJSON implements json.Unmarshaler. It replaces all bindings, and leaves out the processes that have ended.
 func (b *Bindings) UnmarshalJSON(text []byte) error {
 	var list []bound
 	if err := json.Unmarshal(text, &list); err != nil {
 		return err
 	}
 	b.update(func() bool {
+		clear(b.all)
 		for _, e := range list {
 			if e.lost = 1 + e.Others; !e.Client.gone() {
 				b.all[e.clientExport] = &e

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -139,7 +140,7 @@ func TestWritersThatShareAnAddress(t *testing.T) {
 
 func TestBindingIsSavedBeforeTheReply(t *testing.T) {
 	var begun, saved atomic.Bool
-	bindings := &server.Bindings{Changed: func() { begun.Store(true) }, AwaitSaved: func() { saved.Store(begun.Load()) }}
+	bindings := &server.Bindings{Changed: func() { begun.Store(true) }, AwaitSaved: func(bool) error { saved.Store(begun.Load()); return nil }}
 	if serve(t, server.Config{Exports: newReused(), Bindings: bindings}).wantOpen(t, "unix", nbd.RepAck); !saved.Load() {
 		t.Error("the client is served, and a crash would lose its binding")
 	}
@@ -201,5 +202,55 @@ func TestPatientDoesNotGetAnotherVolume(t *testing.T) {
 			}
 			dial(t, s.uri("v"), nil) // a new client in the same process
 		})
+	}
+}
+
+func TestOnlyNewClientsNeedTheirBindingSaved(t *testing.T) {
+	var full atomic.Bool
+	s := serve(t, server.Config{Exports: newReused(), Bindings: &server.Bindings{AwaitSaved: func(bool) error {
+		if full.Load() {
+			return errors.New("the disk is full")
+		}
+		return nil
+	}}})
+	s.wantOpen(t, "unix", nbd.RepAck)
+	s.Drop("v")
+	s.awaitNoClients(t)
+	full.Store(true)
+	s.wantOpen(t, "unix", nbd.RepAck)
+	for range 2 {
+		nc := greeted(t, raw(t, "tcp", s.tcp))
+		mustWrite(t, nc, nbd.AppendOption(nil, nbd.OptGo, nbd.AppendInfoRequest(nil, "v")))
+		if n, err := nc.Read(make([]byte, 1)); n > 0 || isTimeout(err) {
+			t.Fatalf("the new client is not refused: %v", err)
+		}
+	}
+	full.Store(false)
+	s.wantOpen(t, "tcp", nbd.RepAck)
+}
+
+func TestRemoteClientsAreRefusedAfterTheRecordIsLost(t *testing.T) {
+	lost, next := &server.Bindings{}, &server.Bindings{}
+	lost.Lose()
+	saved, err := json.Marshal(lost)
+	must(t, errors.Join(err, json.Unmarshal(saved, next)))
+	s := serve(t, server.Config{Exports: newReused(), Bindings: next})
+	s.wantOpen(t, "unix", nbd.RepAck)
+	next.ForgetGuests("v")
+	s.wantOpen(t, "tcp", nbd.RepErrPolicy)
+	next.Forget("v")
+	s.wantOpen(t, "tcp", nbd.RepAck)
+}
+
+func TestClientIsNotForgottenForLackOfDescriptors(t *testing.T) {
+	before, after := &server.Bindings{}, &server.Bindings{}
+	serve(t, server.Config{Exports: newReused(), Bindings: before}).wantOpen(t, "unix", nbd.RepAck)
+	saved, err := json.Marshal(before)
+	var usual syscall.Rlimit
+	must(t, errors.Join(err, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &usual)))
+	must(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Max: usual.Max}))
+	must(t, errors.Join(json.Unmarshal(saved, after), syscall.Setrlimit(syscall.RLIMIT_NOFILE, &usual)))
+	if loaded, err := json.Marshal(after); err != nil || string(loaded) != string(saved) {
+		t.Errorf("loaded %s, %v", loaded, err)
 	}
 }

@@ -43,6 +43,7 @@ type conn struct {
 	only      func(export string) Access // what its listener allows; if nil, Config.Allow decides
 	who       Identity
 	bindings  *Bindings                  // nil if the server keeps none for this connection
+	boundAs   peer                       // who it is to the bindings
 	unbind    func(byClient, wrote bool) // ends its entry there; set in transmission
 	name      string
 	vol       volume.Target
@@ -193,7 +194,9 @@ func (c *conn) option(n *nbd.Negotiation, head []byte) (nbd.Next, error) {
 			return 0, errLeaving
 		}
 		if c.bindings != nil && !n.KeepsBinding && n.Chosen.Binding.Known() {
-			c.unbind = c.bindings.open(clientExport{c.peer(), c.name}, n.Chosen.Binding, !c.readOnly())
+			if c.unbind, err = c.bindings.open(clientExport{c.boundAs, c.name}, n.Chosen.Binding, !c.readOnly(), c.tcp); err != nil {
+				return 0, err
+			}
 		}
 	}
 	if len(reply) > 0 {
@@ -301,7 +304,15 @@ func (c *conn) openBound(n *nbd.Negotiation, name string) (volume.Target, ids.Bi
 	if c.bindings == nil || n.KeepsBinding || n.ForContexts {
 		return volume.OpenBound(c.s.cfg.Exports, name, n.Resumed)
 	}
-	v, now, err := volume.OpenBound(c.s.cfg.Exports, name, c.bindings.of(clientExport{c.peer(), name}))
+	var was ids.Binding
+	var err error
+	if c.boundAs, err = c.peer(); err == nil {
+		was, err = c.bindings.of(clientExport{c.boundAs, name}, c.tcp)
+	}
+	if err != nil {
+		return nil, was, err
+	}
+	v, now, err := volume.OpenBound(c.s.cfg.Exports, name, was)
 	if errors.Is(err, ids.ErrOtherData) {
 		err = fmt.Errorf("%w%s", err, c.bindings.Hint)
 	}

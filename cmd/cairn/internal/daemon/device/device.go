@@ -72,6 +72,7 @@ type Service struct {
 
 	mu          sync.Mutex // guards the fields below
 	saved       savedState
+	unsaved     error                  // of the last save of saved.Clients
 	open        map[string]*attachment // by name
 	busy        map[string]activity    // by name
 	restoring   map[string]bool        // attached by the previous process, and not reattached yet
@@ -112,7 +113,7 @@ func New(cfg Config) (*Service, error) {
 		return nil, err
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	saved.Clients.Changed = s.saveClients
+	saved.Clients.Changed, saved.Clients.AwaitSaved = s.saveClients, s.clientsSaved
 	s.nbd = nbdserver.New(nbdserver.Config{Exports: exports{s}, Bindings: saved.Clients, Opened: s.audit.OpenedExport, Listed: s.audit.ListedExports, Log: cfg.Log})
 	l, err := nbdserver.Inherited("nbd")
 	if l == nil && err == nil {

@@ -121,9 +121,15 @@ func (s *Service) save() error {
 func (s *Service) saveClients() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.save(); err != nil && s.ctx.Err() == nil {
-		s.cfg.Log.Warn("after a restart, a program may reconnect to another volume of the same name", "err", err)
+	if s.unsaved = s.save(); s.unsaved != nil && s.ctx.Err() == nil {
+		s.cfg.Log.Warn("new programs are refused until their bindings can be saved", "err", s.unsaved)
 	}
+}
+
+func (s *Service) clientsSaved(bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.unsaved
 }
 
 func makeDir(dir string) error {

@@ -381,13 +381,12 @@ func (h *Host) startGateway() error {
 	if h.guard != nil {
 		leaseCap = h.guard.LeaseCap
 	}
-	h.bindings.Changed, h.bindings.AwaitSaved = func() { h.gw.SaveBindings() }, func() { h.gw.AwaitSaved() }
-	h.bindings.Hint = ", or admit a new one with `cairn volume attach --forget-clients`"
 	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Opening: h.start.nextChange, Usage: h.usage, StageLost: h.stageLost, Resized: h.resized, FillRenew: h.fillHeartbeat, OnRenewed: h.heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
 		OnClosed: h.volumeClosed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"),
 		HasDevice: func(name string) bool { return h.vhost.Has(name) },
 		CacheDir:  cmp.Or(h.cfg.ImageCacheDir, h.cfg.Dir), CacheSize: h.cfg.ImageCacheBytes,
 		Survivors: filepath.Join(h.cfg.Dir, "survivors.json"), Bindings: &h.bindings, Alone: true, Retries: h.retries, Log: h.log})
+	h.keepBindings()
 	h.keys.OnUnknown(h.gw.RenewNow)
 	return h.serveNBD()
 }

@@ -1,0 +1,75 @@
+// This file keeps the NBD clients' bindings for the host's next process. The gateway saves them on the system
+// disk. A copy in memory serves local clients, which do not outlive a reboot, while that disk fails.
+
+package host
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/netplane/keyring"
+)
+
+// lastingSaveWait is how long a new client waits for the system disk, if it needs it. Its handshake may take 10 s.
+const lastingSaveWait = 8 * time.Second
+
+// bindingsCopy is that copy. It exists only while there are bindings.
+type bindingsCopy struct {
+	path string
+	of   json.Marshaler
+
+	mu  sync.Mutex
+	err error // of the last save
+}
+
+func (c *bindingsCopy) save() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	b, err := c.of.MarshalJSON()
+	if string(b) == "[]" {
+		if c.err = os.Remove(c.path); errors.Is(c.err, fs.ErrNotExist) {
+			c.err = nil
+		}
+	} else if c.err = errors.Join(err, os.MkdirAll(filepath.Dir(c.path), 0o700)); c.err == nil {
+		c.err = linux.Replace(c.path, b)
+	}
+}
+
+func (c *bindingsCopy) current() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err == nil
+}
+
+// keepBindings is called after the gateway has loaded its record, and before any client is served.
+func (h *Host) keepBindings() {
+	name := fmt.Sprintf("bindings-%.8x.json", sha256.Sum256([]byte(h.cfg.Dir)))
+	inMemory := &bindingsCopy{path: filepath.Join(keyring.RunDir(), name), of: &h.bindings}
+	b, err := os.ReadFile(inMemory.path)
+	if err == nil {
+		err = h.bindings.UnmarshalJSON(b)
+	}
+	if err != nil && h.gw.RecordLost() {
+		h.bindings.Lose()
+	}
+	inMemory.save()
+	h.bindings.Hint = ", or admit a new one with `cairn volume attach --forget-clients`"
+	h.bindings.Changed = func() { inMemory.save(); h.gw.SaveBindings() }
+	h.bindings.AwaitSaved = func(lasting bool) error {
+		if lasting {
+			return h.gw.CheckSaved(lastingSaveWait)
+		}
+		if err := h.gw.CheckSaved(time.Second); !inMemory.current() {
+			return err
+		}
+		return nil
+	}
+}
