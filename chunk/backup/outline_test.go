@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -81,7 +82,15 @@ func TestConversionLeavesNoOutlinesOrFamiliesInClear(t *testing.T) {
 	backUpAs(t, r, &Index{ID: "1"}, "one")
 	backUpAs(t, r, &Index{ID: "2"}, "two")
 	first := backUpClone(t, r, 1, noisyDisk(4096))
-	r, err := encrypt(t.Context(), s.Direct(), "secret")
+	var turn sync.Mutex // a conversion sends several requests at a time
+	inTurn := s.Connect(func(what, _ string, do func() error) error {
+		if what != "list" { // others are sent from its callback
+			turn.Lock()
+			defer turn.Unlock()
+		}
+		return do()
+	})
+	r, err := encrypt(t.Context(), inTurn, "secret")
 	ok(t, err)
 	if slices.ContainsFunc(s.Names(""), func(name string) bool { return strings.HasSuffix(name, "/db") || strings.Contains(name, first.Volume) }) {
 		t.Error(s.Names(""))
