@@ -160,6 +160,7 @@ async function main(browser, link) {
 
     await useTable(admin, refusals);
     await createVM(admin);
+    refusals.push(/ 404 .*\/typed\//); // input may still be on its way when a console closes
     await useVM(page);
 
     log("a viewer, on a phone, may look and not touch");

@@ -57,6 +57,7 @@ async function useSubPath({ page, title, place, row }, proxy) {
     await page.goBack();
   }
   assert.deepEqual((await page.context().cookies(page.url())).map((c) => [c.path, c.secure, c.httpOnly]), [["/ops/cairn/", true, true]]);
+  refusals.push(/ 404 .*\/typed\//); // input may still be on its way when a console closes
   await useVM(page, proxy.url);
 }
 
