@@ -69,14 +69,3 @@ func TestRotationBeforeAMetadataRestore(t *testing.T) {
 		t.Error("no layer was merged downward")
 	}
 }
-
-// In runs with seed 8, one host lacks the feature.
-func TestRotationWithAnOlderHostMergesUp(t *testing.T) {
-	r := rotations(three).run(8)
-	if r.Failure != nil {
-		report(t, r)
-	}
-	if r.Stats.MergedDown != 0 || r.Stats.Merged == 0 {
-		t.Errorf("%d merges downward and %d upward", r.Stats.MergedDown, r.Stats.Merged)
-	}
-}

@@ -82,7 +82,10 @@ func TestPiecesCarryTheWholeRequest(t *testing.T) {
 			t.Error("a simple reply has other data")
 		}
 	}
-	for _, op := range m.ops {
+	m.mu.Lock()
+	ops := m.ops
+	m.mu.Unlock()
+	for _, op := range ops {
 		if end := op.Off + op.Len; op.Len > piece || end%piece != 0 && end != off+uint64(len(want)) || op.FUA != (op.Kind == volume.OpWrite) {
 			t.Errorf("piece: %+v", op)
 		}
