@@ -57,7 +57,6 @@ async function useSubPath({ page, title, place, row }, proxy) {
     await page.goBack();
   }
   assert.deepEqual((await page.context().cookies(page.url())).map((c) => [c.path, c.secure, c.httpOnly]), [["/ops/cairn/", true, true]]);
-  refusals.push(/ 404 .*\/typed\//); // input may still be on its way when a console closes
   await useVM(page, proxy.url);
 }
 
@@ -91,6 +90,7 @@ await withCluster(["--hosts", "1", "--meta-nodes", "3"], async (browser, link) =
   cairn("tenant", "create", "acme");
   cairn("volume", "create", "db", "--size", "4M");
   const { person, refusals, run } = await visitors(browser, link, process.argv[2], [proxy.url, provider.issuer]);
+  refusals.push(/ 404 .*\/typed\//); // input may still be on its way when a console closes
   await run(async () => {
     const [ann, bob, eve] = [await person(desktop), await person(desktop), await person(desktop)];
     log("an administrator follows a deep link");
