@@ -50,8 +50,11 @@ func (g *Gateway) CheckSaved(timeout time.Duration) error {
 	return nil
 }
 
-// RecordLost reports whether the last process's record could not be read.
+// RecordLost reports whether the last process's record has vanished or could not be read.
 func (g *Gateway) RecordLost() bool { return g.survivors.unreadable }
+
+// BindingsDropped returns when release 1.2.0, which keeps no bindings, has written the record. Otherwise it is zero.
+func (g *Gateway) BindingsDropped() time.Time { return g.survivors.dropped }
 
 // SaveBindings begins to save Config.Bindings.
 func (g *Gateway) SaveBindings() {
@@ -68,6 +71,8 @@ type survivors struct {
 	bindings   Bindings        // may be nil
 	inherited  map[string]bool // survivorFile.Lost of the previous process, if there was no reboot since
 	unreadable bool            // that file could not be read, so any volume may have a client
+	dropped    time.Time       // when it was written, if it had no bindings
+	marked     bool            // the file of keptSuffix exists; only load and save use this
 
 	mu      sync.Mutex // guards the fields below
 	byName  map[string]survival
@@ -75,8 +80,12 @@ type survivors struct {
 	flushed map[string]clientEpoch // the last epoch that a shutdown has ended with a flush
 	changed bool                   // since the last save began
 	failed  bool                   // the last save has failed
-	saving  chan struct{}          // closed when the file is current; nil if it is
+	busy    bool                   // save is running
+	saving  chan struct{}          // closed when the save of the last change has ended; nil before the first
 }
+
+// keptSuffix names an empty file beside the record, which tells a vanished record from one that was never saved.
+const keptSuffix = ".kept"
 
 // survivorFile is the content of Config.Survivors.
 type survivorFile struct {
@@ -102,8 +111,9 @@ func (s *survivors) load(path string, log *slog.Logger) {
 	if s.flushed = map[string]clientEpoch{}; path == "" {
 		return
 	}
-	var err error
-	if s.inherited, err = s.read(); err != nil && !errors.Is(err, os.ErrNotExist) {
+	_, err := os.Stat(path + keptSuffix)
+	s.marked = err == nil
+	if s.inherited, err = s.read(); err != nil && (s.marked || !errors.Is(err, os.ErrNotExist)) {
 		s.unreadable = true
 		log.Warn("cannot load the list of volumes with clients; assuming that each volume has one", "err", err)
 	}
@@ -117,9 +127,23 @@ func (s *survivors) read() (lost map[string]bool, err error) {
 	if err != nil {
 		return nil, err
 	}
-	f := survivorFile{Bindings: s.bindings}
+	var f struct {
+		survivorFile
+		Bindings json.RawMessage `json:"bindings"`
+	}
 	if err := json.Unmarshal(b, &f); err != nil {
 		return nil, err
+	}
+	if f.Bindings == nil {
+		st, err := os.Stat(s.path)
+		if err != nil {
+			return nil, err
+		}
+		s.dropped = st.ModTime()
+	} else if s.bindings != nil {
+		if err := s.bindings.UnmarshalJSON(f.Bindings); err != nil {
+			return nil, err
+		}
 	}
 	maps.Copy(s.flushed, f.Flushed)
 	if f.Boot == s.boot {
@@ -202,8 +226,12 @@ func (s *survivors) noteFlushed(v *Volume) {
 
 // saveIf is called with mu held.
 func (s *survivors) saveIf(changed bool) {
-	if s.changed = s.changed || changed; s.changed && s.saving == nil && s.path != "" {
-		s.saving = make(chan struct{})
+	if !changed || s.changed || s.path == "" {
+		return
+	}
+	s.changed, s.saving = true, make(chan struct{})
+	if !s.busy {
+		s.busy = true
 		go s.save()
 	}
 }
@@ -226,10 +254,14 @@ func (s *survivors) swap(name string, from, to survival) {
 }
 
 func (s *survivors) save() {
-	for f := s.unsaved(); f != nil; f = s.unsaved() {
+	for f, done := s.unsaved(); f != nil; f, done = s.unsaved() {
 		b, err := json.Marshal(f)
 		if err == nil {
 			err = linux.Replace(s.path, b)
+		}
+		if err == nil && !s.marked {
+			err = linux.Replace(s.path+keptSuffix, nil)
+			s.marked = err == nil
 		}
 		s.retries.Note(retry.Work{Kind: noteUnsaved, Name: "the list of volumes with clients"}, err)
 		s.mu.Lock()
@@ -239,6 +271,7 @@ func (s *survivors) save() {
 		if first {
 			s.log.Warn("cannot save the list of volumes with clients; retrying", "err", err)
 		}
+		close(done)
 	}
 }
 
@@ -249,14 +282,13 @@ func (s *survivors) retrySave() {
 	s.saveIf(s.failed)
 }
 
-// unsaved returns the next content of the file, or ends the saving.
-func (s *survivors) unsaved() *survivorFile {
+// unsaved returns the next content of the file and the channel that waits for it, or ends the saving.
+func (s *survivors) unsaved() (*survivorFile, chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.changed {
-		close(s.saving)
-		s.saving = nil
-		return nil
+		s.busy = false
+		return nil, nil
 	}
 	s.changed = false
 	f := &survivorFile{s.boot, map[string]bool{}, maps.Clone(s.epochs), maps.Clone(s.flushed), s.bindings}
@@ -265,10 +297,10 @@ func (s *survivors) unsaved() *survivorFile {
 			f.Lost[name] = who == affectedSurvivor
 		}
 	}
-	return f
+	return f, s.saving
 }
 
-// awaitSaved waits until the file is current or ctx ends.
+// awaitSaved waits until the save of the changes so far has ended, or ctx does.
 func (s *survivors) awaitSaved(ctx context.Context) {
 	s.mu.Lock()
 	saving := s.saving

@@ -7,8 +7,10 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -86,4 +88,48 @@ func TestSickSurvivorFile(t *testing.T) {
 	if lost, err := s.read(); err != nil || len(lost) != 1 {
 		t.Errorf("after a retry, the file has %v, %v", lost, err)
 	}
+}
+
+func TestVanishedSurvivorFileIsLost(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "file")
+	first, next := &Gateway{}, &Gateway{}
+	if first.survivors.load(path, slog.Default()); first.RecordLost() {
+		t.Error("the first start has lost a record")
+	}
+	first.SaveBindings()
+	first.survivors.awaitSaved(t.Context())
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+	if next.survivors.load(path, slog.New(slog.DiscardHandler)); !next.RecordLost() {
+		t.Error("the record counts as empty")
+	}
+}
+
+// busyBindings changes during every save, until it is stopped.
+type busyBindings struct {
+	json.RawMessage
+	g       *Gateway
+	stopped atomic.Bool
+}
+
+func (b *busyBindings) MarshalJSON() ([]byte, error) {
+	if !b.stopped.Load() {
+		b.g.SaveBindings()
+	}
+	return []byte("[]"), nil
+}
+
+func TestClientDoesNotWaitForLaterSaves(t *testing.T) {
+	g := &Gateway{ctx: t.Context()}
+	busy := &busyBindings{g: g}
+	g.survivors.bindings = busy
+	g.survivors.load(filepath.Join(t.TempDir(), "file"), slog.Default())
+	g.SaveBindings()
+	if err := g.CheckSaved(time.Minute); err != nil {
+		t.Error(err)
+	}
+	busy.stopped.Store(true)
+	g.survivors.awaitSaved(t.Context())
+	g.survivors.awaitSaved(t.Context()) // for a change during the last one
 }

@@ -4,14 +4,15 @@
 package server
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
-	"math"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/cairnstore/cairn/internal/linux"
@@ -76,14 +77,24 @@ func (e *bound) others() int {
 	return max(max(e.conns, e.standIns)+e.lost-1, 0)
 }
 
-var thisBoot = sync.OnceValue(func() string {
-	id, _ := linux.BootID() // without it, PID and start time remain
-	return id
-})
+// bootID is set once it has been read, which takes a free descriptor.
+var bootID atomic.Pointer[string]
+
+func thisBoot() (string, error) {
+	if id := bootID.Load(); id != nil {
+		return *id, nil
+	}
+	id, err := linux.BootID()
+	if err != nil && !unseen(err) { // if it is hidden, PID and start time remain
+		return "", err
+	}
+	bootID.Store(&id)
+	return id, nil
+}
 
 // gone reports whether a client can never come back.
 func (p peer) gone() bool {
-	if p.Boot != "" && p.Boot != thisBoot() {
+	if boot, err := thisBoot(); err == nil && p.Boot != "" && p.Boot != boot {
 		return true
 	}
 	if p.PID == 0 {
@@ -108,13 +119,15 @@ func (c *conn) peer() (peer, error) {
 		host, _, _ := net.SplitHostPort(c.addr)
 		return peer{Name: "address " + host}, nil
 	}
-	p, cred := peer{Boot: thisBoot(), Guest: c.only != nil}, credentials(nc)
-	if process, err := linux.ReadProcess(int(cred.Pid)); err == nil {
-		p.PID, p.Started = int(cred.Pid), process.Started
-	} else if unseen(err) { // it is in another PID namespace
+	boot, bootErr := thisBoot()
+	p, cred := peer{Boot: boot, Guest: c.only != nil}, credentials(nc)
+	switch process, err := linux.ReadProcess(int(cred.Pid)); {
+	case bootErr != nil || err != nil && !unseen(err):
+		return p, status.Errorf(status.Shutdown, "cannot identify the client just now: %w", cmp.Or(bootErr, err))
+	case err != nil: // it is in another PID namespace
 		p.Name = fmt.Sprint("user ", cred.Uid)
-	} else {
-		return p, status.Errorf(status.Shutdown, "cannot identify the client just now: %w", err)
+	default:
+		p.PID, p.Started = int(cred.Pid), process.Started
 	}
 	return p, nil
 }
@@ -126,7 +139,7 @@ var unknownClients = clientExport{Client: peer{Name: "unknown"}}
 func (b *Bindings) Lose() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.all = map[clientExport]*bound{unknownClients: {clientExport: unknownClients, used: math.MaxUint64}}
+	b.all = map[clientExport]*bound{unknownClients: {clientExport: unknownClients}}
 }
 
 func (b *Bindings) of(who clientExport, remote bool) (ids.Binding, error) {
@@ -218,7 +231,7 @@ func (b *Bindings) makeRoom() {
 	var oldest *bound
 	for who, e := range b.all {
 		switch {
-		case e.conns > 0:
+		case e.conns > 0 || who == unknownClients:
 		case who.Client.gone():
 			delete(b.all, who)
 		case oldest == nil || e.used < oldest.used:

@@ -34,13 +34,29 @@ func (c *bindingsCopy) save() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	b, err := c.of.MarshalJSON()
-	if string(b) == "[]" {
-		if c.err = os.Remove(c.path); errors.Is(c.err, fs.ErrNotExist) {
-			c.err = nil
+	if c.err = err; string(b) != "[]" {
+		if c.err = errors.Join(err, os.MkdirAll(filepath.Dir(c.path), 0o700)); c.err == nil {
+			c.err = linux.Replace(c.path, b)
 		}
-	} else if c.err = errors.Join(err, os.MkdirAll(filepath.Dir(c.path), 0o700)); c.err == nil {
-		c.err = linux.Replace(c.path, b)
+		if c.err == nil {
+			return
+		}
 	}
+	if err := os.Remove(c.path); !errors.Is(err, fs.ErrNotExist) { // an outdated copy would overrule the system disk
+		c.err = errors.Join(c.err, err)
+	}
+}
+
+// load reads the copy, unless it was last saved before a time.
+func (c *bindingsCopy) load(into json.Unmarshaler, since time.Time) error {
+	if st, err := os.Stat(c.path); err != nil || st.ModTime().Before(since) {
+		return err
+	}
+	b, err := os.ReadFile(c.path)
+	if err != nil {
+		return err
+	}
+	return into.UnmarshalJSON(b)
 }
 
 func (c *bindingsCopy) current() bool {
@@ -53,18 +69,14 @@ func (c *bindingsCopy) current() bool {
 func (h *Host) keepBindings() {
 	name := fmt.Sprintf("bindings-%.8x.json", sha256.Sum256([]byte(h.cfg.Dir)))
 	inMemory := &bindingsCopy{path: filepath.Join(keyring.RunDir(), name), of: &h.bindings}
-	b, err := os.ReadFile(inMemory.path)
-	if err == nil {
-		err = h.bindings.UnmarshalJSON(b)
-	}
-	if err != nil && h.gw.RecordLost() {
+	if err := inMemory.load(&h.bindings, h.gw.BindingsDropped()); err != nil && h.gw.RecordLost() {
 		h.bindings.Lose()
 	}
 	inMemory.save()
 	h.bindings.Hint = ", or admit a new one with `cairn volume attach --forget-clients`"
 	h.bindings.Changed = func() { inMemory.save(); h.gw.SaveBindings() }
 	h.bindings.AwaitSaved = func(lasting bool) error {
-		if lasting {
+		if lasting && !h.mayRollBack() { // the running guests of release 1.2.0 all count as new
 			return h.gw.CheckSaved(lastingSaveWait)
 		}
 		if err := h.gw.CheckSaved(time.Second); !inMemory.current() {

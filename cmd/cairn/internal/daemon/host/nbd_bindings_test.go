@@ -1,0 +1,67 @@
+package host
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
+)
+
+func TestOutdatedCopyOfBindingsIsNotRead(t *testing.T) {
+	bindings, loaded := json.RawMessage(`["a"]`), json.RawMessage{}
+	c := &bindingsCopy{path: filepath.Join(t.TempDir(), "copy"), of: &bindings}
+	c.save()
+	if err := c.load(&loaded, time.Now().Add(time.Hour)); err != nil || len(loaded) > 0 {
+		t.Errorf("after a release without bindings, it reads %s, %v", loaded, err)
+	}
+	if err := c.load(&loaded, time.Time{}); err != nil || string(loaded) != `["a"]` {
+		t.Errorf("it reads %s, %v", loaded, err)
+	}
+	if err := os.Mkdir(c.path+".new", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	bindings = json.RawMessage(`["a","b"]`)
+	c.save()
+	if err := c.load(&loaded, time.Time{}); c.current() || !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("after a failed save, it reads %s, %v", loaded, err)
+	}
+}
+
+func TestRemoteClientsNeedTheSystemDisk(t *testing.T) {
+	s := newSite(t)
+	cfg := s.config("host-1", 1, s.path("store"))
+	cfg.NBDTCP = &config.NBDOverTCP{Listen: s.net + "2:10809", Clients: []config.NBDClient{{Name: config.AnyNBDClient, Volumes: []string{"*"}}}}
+	record := filepath.Join(cfg.Dir, "survivors.json")
+	remote := func() error {
+		dev, err := nbdclient.Dial(t.Context(), "nbd://"+cfg.NBDTCP.Listen+"/v", nil)
+		if err != nil {
+			return err
+		}
+		return dev.Close()
+	}
+	h := s.host(cfg)
+	s.write("host-1")
+	s.must(remote())
+
+	eventually(t, "the record cannot be replaced", func() bool { return os.Mkdir(record+".new", 0o700) == nil })
+	s.use(s.reconnect(cfg))
+	eventually(t, "a new remote client is refused", func() bool { return remote() != nil })
+	h.stateVersion.Store(anyClientVersion - 1)
+	if err := h.bindings.AwaitSaved(true); err != nil && h.mayRollBack() {
+		t.Errorf("during the upgrade: %v", err)
+	}
+
+	s.must(errors.Join(h.Close(), os.Remove(record+".new"), os.Remove(record)))
+	h = s.host(cfg)
+	s.use(s.reconnect(cfg))
+	if err := remote(); err == nil {
+		t.Error("a remote client is admitted although the record has vanished")
+	}
+	h.bindings.Forget("v")
+	s.must(remote())
+}
