@@ -33,7 +33,7 @@ func (a *apply) checkUnneeded(v *pb.Volume) error {
 	if l := UsersSnapshot(v); l != nil {
 		return status.Errorf(status.Conflict, "volume %s has snapshot %s: delete it first", v.Name, l.Name)
 	}
-	for _, c := range a.cloneVolumes(v) {
+	for _, c := range cloneVolumes(a.kv, v) {
 		if c.DeletedUnixNs == 0 {
 			return status.Errorf(status.Conflict, "volume %s has clone %s: flatten or remove it first", v.Name, c.Name)
 		}

@@ -12,9 +12,9 @@ import (
 )
 
 // cloneVolumes returns a volume's clones, including deleted ones.
-func (a *apply) cloneVolumes(v *pb.Volume) (clones []*pb.Volume) {
-	a.kv.Scan(key(tOrigin, v.Id), nil, func(k, _ []byte) bool {
-		if c := VolumeByID(a.kv, u64(k[9:])); c != nil {
+func cloneVolumes(kv KV, v *pb.Volume) (clones []*pb.Volume) {
+	kv.Scan(key(tOrigin, v.Id), nil, func(k, _ []byte) bool {
+		if c := VolumeByID(kv, u64(k[9:])); c != nil {
 			clones = append(clones, c)
 		}
 		return true
@@ -24,7 +24,7 @@ func (a *apply) cloneVolumes(v *pb.Volume) (clones []*pb.Volume) {
 
 // clonesOf returns the names of a volume's clones, or only of one layer's if layer is not nil.
 func (a *apply) clonesOf(v *pb.Volume, layer *pb.Layer) (names []string) {
-	for _, c := range a.cloneVolumes(v) {
+	for _, c := range cloneVolumes(a.kv, v) {
 		switch {
 		case layer != nil && c.Origin.GetLayer() != layer.Id:
 		case c.DeletedUnixNs > 0:
@@ -66,6 +66,9 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 	l := snapshot(o, op.Snapshot)
 	if l == nil {
 		return nil, noSnapshot(o, op.Snapshot)
+	}
+	if l.Owner == OwnerExport {
+		return nil, endsWithExport(o, l)
 	}
 	if !validName(op.Name) {
 		return nil, badName("volume", op.Name)

@@ -45,7 +45,7 @@ func (a *apply) markLoss(v *pb.Volume, recovered bool) {
 	}
 	v.DataLoss = &pb.DataLoss{UnixNs: a.now, BelowLayer: v.Top,
 		RecoveredUnixNs: v.DataLoss.GetRecoveredUnixNs(), ParentRecoveredEpoch: v.DataLoss.GetParentRecoveredEpoch()}
-	for _, c := range a.cloneVolumes(v) {
+	for _, c := range cloneVolumes(a.kv, v) {
 		if a.markLoss(c, recovered); recovered {
 			c.DataLoss.ParentRecoveredEpoch = c.Epoch
 		}

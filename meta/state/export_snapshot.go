@@ -90,10 +90,15 @@ func (a *apply) checkNewOwner(owner string, holds []string) error {
 	return checkOwner(owner)
 }
 
+// endsWithExport refuses a hold or a clone, which would keep a snapshot that no quota has counted.
+func endsWithExport(v *pb.Volume, l *pb.Layer) error {
+	return status.Errorf(status.Invalid, "snapshot %s of volume %s ends with its export, and cannot be kept: take another with `cairn snapshot create`", l.Name, v.Name)
+}
+
 // renewExport is updateSnapshot for the snapshot of an export.
 func (a *apply) renewExport(v *pb.Volume, l *pb.Layer, op *pb.UpdateSnapshot) (*pb.Result, error) {
 	if op.GetOwner() != OwnerExport || op.Hold != "" {
-		return nil, status.Errorf(status.Invalid, "snapshot %s of volume %s ends with its export, and cannot be kept: take another with `cairn snapshot create`", l.Name, v.Name)
+		return nil, endsWithExport(v, l)
 	}
 	k := exportLeaseKey(v.Id, l.Id)
 	a.kv.Set(k, put64(u64(a.kv.Get(k))+1))

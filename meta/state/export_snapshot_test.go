@@ -18,6 +18,7 @@ func TestExportsAreExemptFromQuotasButFew(t *testing.T) {
 	}
 	c.rejected(prepareFor(c.volume("v"), OwnerExport), status.TooBig, "exports")
 	c.rejected(changeHolds("x0", "forever", ""), status.Invalid, "cannot be kept")
+	c.rejected(cloneOf("v", "x0", "clone"), status.Invalid, "cannot be kept")
 	c.rejected(commandOf(&pb.UpdateSnapshot{Volume: "v", Name: "x0", Owner: new("")}), status.Invalid, "cannot be kept")
 	c.rejected(commandOf(&pb.UpdateSnapshot{Volume: "v", Name: "kept", Owner: new(OwnerExport)}), status.Invalid)
 	c.ok(commandOf(&pb.UpdateSnapshot{Volume: "v", Name: "x1", Owner: new(OwnerExport)}))

@@ -114,7 +114,7 @@ func (a *apply) checkMayCutAgain(v *pb.Volume, l *pb.Layer) error {
 // onlyKeptClones reports whether all clones of a volume, or of one layer if l is not nil, are deleted
 // and remain only because of the minimum.
 func (a *apply) onlyKeptClones(v *pb.Volume, l *pb.Layer) bool {
-	return !slices.ContainsFunc(a.cloneVolumes(v), func(c *pb.Volume) bool {
+	return !slices.ContainsFunc(cloneVolumes(a.kv, v), func(c *pb.Volume) bool {
 		_, auxiliary := c.Tags[AuxiliaryTag]
 		kept := c.DeletedUnixNs > 0 && (c.Prolonged || auxiliary && a.isProtected(c) || l == nil && a.isPurgeable(c))
 		return !kept && (l == nil || c.Origin.GetLayer() == l.Id)
@@ -123,7 +123,7 @@ func (a *apply) onlyKeptClones(v *pb.Volume, l *pb.Layer) bool {
 
 // afterClones returns a time just after the purge of a volume's last clone, or 0 if it has none.
 func (a *apply) afterClones(v *pb.Volume) (unixNs int64) {
-	for _, c := range a.cloneVolumes(v) {
+	for _, c := range cloneVolumes(a.kv, v) {
 		unixNs = max(unixNs, c.PurgeUnixNs+1, a.now+1)
 	}
 	return unixNs

@@ -1,6 +1,6 @@
 // This file keeps what a rollback replaces. The old top layer becomes a snapshot that listings hide and
 // snapshot quotas do not count, and a rollback to that snapshot is the undo. Housekeeping deletes it after the
-// undelete period.
+// undelete period, once no clone and no task reads it.
 
 package state
 
@@ -9,7 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 const (
@@ -17,8 +19,7 @@ const (
 	OwnerRollback = "rollback"
 	// RollbackKeep is how long it stays, unless the minimum undelete period is longer.
 	RollbackKeep = 24 * time.Hour
-	// MaxRollbackSnapshots limits them for one volume. Beyond it, the one in the middle goes, so that a
-	// script that repeats a rollback does not displace what its first one has replaced.
+	// MaxRollbackSnapshots limits them for one volume.
 	MaxRollbackSnapshots = 16
 
 	rollbackUndoFormat = 9
@@ -49,11 +50,18 @@ func (a *apply) keepsReplaced(v *pb.Volume) bool {
 	return FormatOf(a.kv) >= rollbackUndoFormat && a.mayHaveData(v)
 }
 
+// checkUndoRoom refuses another undo of a volume that has as many as it may.
+func checkUndoRoom(v *pb.Volume) error {
+	kept := rollbackLayers(v)
+	if len(kept) < MaxRollbackSnapshots {
+		return nil
+	}
+	return status.Errorf(status.TooBig, "volume %s keeps what %d rollbacks have replaced, which is the limit: delete the oldest with `cairn snapshot rm %s`, "+
+		"or add --no-undo to discard its present contents", v.Name, len(kept), ids.SnapshotName(v.Name, kept[0].Name))
+}
+
 // keepReplaced makes a snapshot of the top layer that v had before its rollback.
 func (a *apply) keepReplaced(v, before *pb.Volume) {
-	if kept := rollbackLayers(v); len(kept) >= MaxRollbackSnapshots {
-		a.disownSnapshot(v, kept[MaxRollbackSnapshots/2], false)
-	}
 	l := layer(v, before.Top)
 	name := fmt.Sprint("before-rollback-", l.Id)
 	for snapshot(v, name) != nil {
@@ -72,27 +80,29 @@ func rollbackExpiry(kv KV, l *pb.Layer) int64 {
 	return l.CreatedUnixNs + max(int64(RollbackKeep), MinimumRetention(kv)*1e9)
 }
 
-// expiring is rollbackLayers, except for a deleted or closed volume, whose layers must not change.
-func expiring(v *pb.Volume) []*pb.Layer {
+// expiring returns the rollbackLayers that nothing uses. The layers of a deleted or closed volume must not change.
+func expiring(kv KV, v *pb.Volume) []*pb.Layer {
 	if v.GetDeletedUnixNs() > 0 || v.GetRestoredUnixNs() > 0 {
 		return nil
 	}
-	return rollbackLayers(v)
+	return slices.DeleteFunc(rollbackLayers(v), func(l *pb.Layer) bool {
+		return len(l.Holds) > 0 || slices.ContainsFunc(cloneVolumes(kv, v), func(c *pb.Volume) bool { return c.Origin.GetLayer() == l.Id })
+	})
 }
 
 // listRollbacks sets the deadlines of a volume that is being stored.
 func listRollbacks(kv KV, v *pb.Volume) {
-	for _, l := range expiring(v) {
+	for _, l := range expiring(kv, v) {
 		kv.Set(key(tDue, uint64(rollbackExpiry(kv, l)), v.Id), []byte{})
 	}
 }
 
 // expireRollbacks stores v, which may be nil, without the snapshots whose time is over.
 func (a *apply) expireRollbacks(v *pb.Volume) {
-	kept := expiring(v)
+	kept := expiring(a.kv, v)
 	for _, l := range kept {
 		if rollbackExpiry(a.kv, l) <= a.now {
-			a.disownSnapshot(v, l, false)
+			a.dropSnapshot(v, l)
 		}
 	}
 	if len(kept) > 0 { // also if the minimum has grown, for the new deadline

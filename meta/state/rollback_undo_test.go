@@ -47,9 +47,24 @@ func TestRollbackCanBeUndoneAtTheQuota(t *testing.T) {
 	}
 	c.ok(cloneOf("v", undo, "clone"))
 	c.wantKept(1, 2)
-	c.tick(2 * int64(RollbackKeep)) // no quota holds up housekeeping
-	if c.wantKept(); snapshot(c.volume("v"), undo).GetOwner() != OwnerClone {
-		t.Errorf("the clone has lost its parent: %v", c.volume("v"))
+	c.tick(2 * int64(RollbackKeep))
+	if c.wantKept(1); tenantNamed(c.kv, "acme").Snapshots != 1 || NextDue(c.kv) != 0 {
+		t.Errorf("while a clone reads the expired undo, the tenant is %v, and a deadline is at %d", tenantNamed(c.kv, "acme"), NextDue(c.kv))
+	}
+	c.ok(at(removeVolume("clone", 0), 2*int64(RollbackKeep)))
+	c.tick(3 * int64(RollbackKeep))
+	c.wantKept()
+}
+
+func TestExpiredUndoStaysForATasksHold(t *testing.T) {
+	c := beforeRollback(t, Format)
+	undo := UndoOfRollback(c.ok(rollback("v", "s")).Volume, "s")
+	c.ok(changeHolds(undo, "task:1", ""))
+	c.tick(2 * int64(RollbackKeep))
+	c.wantKept(1)
+	c.ok(changeHolds(undo, "", "task:1"))
+	if c.tick(3 * int64(RollbackKeep)); snapshot(c.volume("v"), undo) != nil {
+		t.Errorf("the undo has outlasted its hold: %v", c.volume("v"))
 	}
 }
 
@@ -71,12 +86,18 @@ func TestRollbackKeepsForTheUndeletePeriod(t *testing.T) {
 	}
 }
 
-func TestRepeatedRollbacksKeepTheFirstAndTheLast(t *testing.T) {
+func TestRollbackDisplacesNoUndo(t *testing.T) {
 	c := beforeRollback(t, Format)
-	for range 30 {
+	for range MaxRollbackSnapshots {
 		c.ok(rollback("v", "s"))
 	}
-	c.wantKept(1, 2, 3, 4, 5, 6, 7, 8, 23, 24, 25, 26, 27, 28, 29, 30)
+	c.rejected(rollback("v", "s"), status.TooBig, "cairn snapshot rm v@before-rollback-1`", "--no-undo")
+	if v := c.ok(commandOf(&pb.RollbackVolume{Volume: "v", Snapshot: "s", NoUndo: true})).Volume; UndoOfRollback(v, "s") != "" {
+		t.Errorf("a rollback without an undo offers %s", UndoOfRollback(v, "s"))
+	}
+	c.ok(commandOf(&pb.DeleteSnapshot{Volume: "v", Name: "before-rollback-1"}))
+	c.ok(rollback("v", "s"))
+	c.wantKept(2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18)
 	c.audit()
 }
 
@@ -121,11 +142,25 @@ func TestLastLayersAreForRollbacksAndExports(t *testing.T) {
 	c.seedSnapshots(wire.MaxLayers-spareLayers[""]-len(c.volume("v").Layers), OwnerBackup)
 	c.rejected(prepareFor(c.volume("v"), OwnerBackup), status.TooBig)
 	c.ok(detachOf(c.volume("v")))
-	for range 2 * MaxRollbackSnapshots {
+	for range MaxRollbackSnapshots {
 		c.ok(rollback("v", "s"))
 	}
 	c.ok(attach("v", "host-1", false))
 	for i := range MaxExportSnapshots {
 		c.snapFor(fmt.Sprint("x", i), OwnerExport)
 	}
+}
+
+func TestVMRollbackAtTheLimitOfUndos(t *testing.T) {
+	c := beforeRollback(t, Format)
+	vm := c.ok(commandOf(&pb.PutVM{Vm: &pb.VM{Name: "web", Volume: "v", Desired: "stopped", Cpus: 1, MemoryBytes: 64 * mib}, Create: true})).Vm
+	v := c.ok(attach("v", "host-1", false)).Volume
+	c.ok(prepare(v, v.Top))
+	c.ok(commandOf(&pb.SnapshotVM{Vm: "web", Revision: vm.Revision, Snapshots: &pb.NameSnapshots{Name: "t", Cuts: []*pb.Cut{{VolumeId: v.Id, Layer: v.Top, SizeBytes: v.SizeBytes}}}}))
+	c.ok(detachOf(v))
+	for range MaxRollbackSnapshots {
+		c.ok(commandOf(&pb.RollbackVM{Vm: "web", Snapshot: "t"}))
+	}
+	c.rejected(commandOf(&pb.RollbackVM{Vm: "web", Snapshot: "t"}), status.TooBig, "--no-undo")
+	c.ok(commandOf(&pb.RollbackVM{Vm: "web", Snapshot: "t", NoUndo: true}))
 }

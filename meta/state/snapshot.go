@@ -208,11 +208,6 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 }
 
 func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
-	return a.rollBack(op, true)
-}
-
-// rollBack discards the top layer, unless the rollback is to be undoable.
-func (a *apply) rollBack(op *pb.RollbackVolume, undoable bool) (*pb.Result, error) {
 	v, err := a.find(op.Volume)
 	if err != nil {
 		return nil, err
@@ -236,7 +231,10 @@ func (a *apply) rollBack(op *pb.RollbackVolume, undoable bool) (*pb.Result, erro
 			return nil, err
 		}
 	}
-	before, keep := proto.CloneOf(v), undoable && a.keepsReplaced(v)
+	before, keep := proto.CloneOf(v), !op.NoUndo && a.keepsReplaced(v)
+	if err := checkUndoRoom(v); keep && err != nil {
+		return nil, err
+	}
 	if keep && l.OverCut && l.SizeBytes < v.SizeBytes {
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s was taken while the volume was shrunk, and a rollback would destroy the rest "+
 			"beyond any undo: clone the snapshot, or first shrink the volume to %s and make that final", l.Name, v.Name, ids.FormatSize(l.SizeBytes))

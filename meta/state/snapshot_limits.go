@@ -116,7 +116,7 @@ func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
 }
 
 // spareLayers is how many of the reserved layers an owner must leave to those that are more urgent. A
-// rollback adds its layer before it gives up an earlier one's. The key "" stands for the remaining owners.
+// rollback adds its layer before it gives up the top one. The key "" stands for the remaining owners.
 var spareLayers = map[string]int{OwnerExport: 0, OwnerRollback: MaxExportSnapshots, "": MaxExportSnapshots + MaxRollbackSnapshots + 1}
 
 // checkRoomFor is checkLayerRoom for an owner's snapshot.

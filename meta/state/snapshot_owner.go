@@ -194,5 +194,7 @@ func (a *apply) dropCloneBase(o *pb.Origin) {
 	if l := layer(v, o.Layer); l != nil && OwnerOf(l) == OwnerClone && len(l.Holds)+len(a.clonesOf(v, l)) == 0 {
 		a.dropSnapshot(v, l)
 		put(a.kv, key(tVolume, v.Id), v)
+	} else if l.GetOwner() == OwnerRollback { // it may have expired meanwhile
+		listRollbacks(a.kv, v)
 	}
 }

@@ -267,7 +267,7 @@ func (a *apply) undo(t *pb.Task, v *pb.Volume) {
 	if put(a.kv, key(tVolume, v.Id), v); !hasUndo(t, v) { // nothing was written
 		return
 	}
-	if _, err := a.rollBack(&pb.RollbackVolume{Volume: idName(v.Id), Snapshot: undoOf(t)}, false); err != nil {
+	if _, err := a.rollbackVolume(&pb.RollbackVolume{Volume: idName(v.Id), Snapshot: undoOf(t), NoUndo: true}); err != nil {
 		a.event("volume %s cannot be rolled back: %v", v.Name, err)
 		a.leaveInDoubt(t, v)
 	}

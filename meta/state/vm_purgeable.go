@@ -30,7 +30,7 @@ func (a *apply) yields(v *pb.Volume) bool {
 
 // purgeableClones returns the clones of a volume if all of them are purgeable, and otherwise nil.
 func (a *apply) purgeableClones(v *pb.Volume) []*pb.Volume {
-	clones := a.cloneVolumes(v)
+	clones := cloneVolumes(a.kv, v)
 	if slices.ContainsFunc(clones, func(c *pb.Volume) bool { return !a.isPurgeable(c) || !a.yields(c) }) {
 		return nil
 	}

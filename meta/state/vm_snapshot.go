@@ -233,7 +233,7 @@ func (a *apply) rollbackVM(op *pb.RollbackVM) (*pb.Result, error) {
 		if names[m.Name] != "" {
 			continue
 		}
-		if names[m.Name], err = a.rollBackDisk(old, snap, m, slices.Contains(op.Without, m.Name)); err != nil {
+		if names[m.Name], err = a.rollBackDisk(old, snap, m, op); err != nil {
 			return nil, err
 		}
 	}
@@ -291,15 +291,15 @@ func (a *apply) givenAway(vm *pb.VM, v *pb.Volume) bool {
 	return !slices.Contains([]string{"", vm.GetNeeds().GetTenant(), VolumeByName(a.kv, vm.Volume).GetTenant()}, v.Tenant) && !a.hasDisk(vm, v.Id)
 }
 
-// rollBackDisk rolls one volume of a snapshot back, unless leave is set. It returns the volume's
+// rollBackDisk rolls one volume of a snapshot back, unless op leaves it out. It returns the volume's
 // present name, or "" if the VM is not to have it. A disc is read-only, so it never holds up a rollback.
-func (a *apply) rollBackDisk(vm *pb.VM, snap *pb.VMSnapshot, m *pb.VMVolume, leave bool) (string, error) {
+func (a *apply) rollBackDisk(vm *pb.VM, snap *pb.VMSnapshot, m *pb.VMVolume, op *pb.RollbackVM) (string, error) {
 	v := VolumeByID(a.kv, m.VolumeId)
 	lost := m.Missing || a.beingPurged(v)
 	users := vmsUsing(a.kv, v)
 	other := slices.IndexFunc(users, func(o *pb.VM) bool { return o.Name != vm.Name })
 	switch {
-	case leave || snap.Vm.Roles[m.Name] == RoleCDROM && (lost || other >= 0 || a.givenAway(vm, v)):
+	case slices.Contains(op.Without, m.Name) || snap.Vm.Roles[m.Name] == RoleCDROM && (lost || other >= 0 || a.givenAway(vm, v)):
 		if slices.ContainsFunc(users, func(o *pb.VM) bool { return o.Name == vm.Name }) {
 			return v.Name, nil
 		}
@@ -317,7 +317,7 @@ func (a *apply) rollBackDisk(vm *pb.VM, snap *pb.VMSnapshot, m *pb.VMVolume, lea
 	if err != nil || a.onlyReturns(v, snap.Name) {
 		return name, err
 	}
-	_, err = a.rollbackVolume(&pb.RollbackVolume{Volume: name, Snapshot: snap.Name})
+	_, err = a.rollbackVolume(&pb.RollbackVolume{Volume: name, Snapshot: snap.Name, NoUndo: op.NoUndo})
 	return name, err
 }
 

@@ -10024,6 +10024,7 @@ type RollbackVM struct {
 	Snapshot      string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	Without       []string               `protobuf:"bytes,3,rep,name=without,proto3" json:"without,omitempty"`                                // volumes of the snapshot that stay as they are
 	NewAddresses  bool                   `protobuf:"varint,4,opt,name=new_addresses,json=newAddresses,proto3" json:"new_addresses,omitempty"` // as in UndeleteVM
+	NoUndo        bool                   `protobuf:"varint,5,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"`                   // as in RollbackVolume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10082,6 +10083,13 @@ func (x *RollbackVM) GetWithout() []string {
 func (x *RollbackVM) GetNewAddresses() bool {
 	if x != nil {
 		return x.NewAddresses
+	}
+	return false
+}
+
+func (x *RollbackVM) GetNoUndo() bool {
+	if x != nil {
+		return x.NoUndo
 	}
 	return false
 }
@@ -15605,13 +15613,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aomitted\x18\x03 \x01(\tR\aomitted\x1a:\n" +
 	"\fBackupsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x96\x01\n" +
 	"\n" +
 	"RollbackVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x18\n" +
 	"\awithout\x18\x03 \x03(\tR\awithout\x12#\n" +
-	"\rnew_addresses\x18\x04 \x01(\bR\fnewAddresses\"\x83\x02\n" +
+	"\rnew_addresses\x18\x04 \x01(\bR\fnewAddresses\x12\x1d\n" +
+	"\ano_undo\x18\x05 \x01(\bB\x04\xf0\xf0\x1b\tR\x06noUndo\"\x83\x02\n" +
 	"\n" +
 	"AssembleVM\x12\x16\n" +
 	"\x06retire\x18\x01 \x03(\tR\x06retire\x12'\n" +

@@ -864,6 +864,7 @@ type RollbackVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Snapshot      string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	NoUndo        bool                   `protobuf:"varint,3,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // discard the present contents
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -910,6 +911,13 @@ func (x *RollbackVolume) GetSnapshot() string {
 		return x.Snapshot
 	}
 	return ""
+}
+
+func (x *RollbackVolume) GetNoUndo() bool {
+	if x != nil {
+		return x.NoUndo
+	}
+	return false
 }
 
 // FlattenVolume removes a clone's dependency on its origin, once the clone holds all the data.
@@ -1381,10 +1389,11 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x06tenant\x18\x04 \x01(\tB\x04\xe8\xf0\x1b\x06H\x00R\x06tenant\x88\x01\x01\x12#\n" +
 	"\n" +
 	"wrapped_by\x18\x05 \x01(\tB\x04\xe8\xf0\x1b\x06R\twrappedByB\t\n" +
-	"\a_tenant\"D\n" +
+	"\a_tenant\"c\n" +
 	"\x0eRollbackVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
-	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"B\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x1d\n" +
+	"\ano_undo\x18\x03 \x01(\bB\x04\xf0\xf0\x1b\tR\x06noUndo\"B\n" +
 	"\rFlattenVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\xa0\x02\n" +

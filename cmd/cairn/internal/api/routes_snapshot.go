@@ -43,10 +43,7 @@ var snapshotOps = []op{
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/release", "releaseSnapshot", "Release a hold on a snapshot", changeHolds,
 		withFlags[volumeops.SnapshotHold]("snapshot release {Volume}@{Snapshot}"), do(volumeops.Snapshots, volumeops.SnapshotService.Release)),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/rollback", "rollbackVolume", "Roll a detached volume back to a snapshot", []rpc{commandRPC(&pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{}})},
-		func(in oneSnapshot) []string { return []string{"volume", "rollback", in.full()} },
-		func(ctx context.Context, s *admin.Session, in oneSnapshot) (none, error) {
-			return none{}, volumeops.Snapshots(s).Rollback(ctx, in.Name, in.Snapshot)
-		}),
+		withFlags[volumeops.RollbackVolume]("volume rollback {Volume}@{Snapshot}"), do(volumeops.Snapshots, volumeops.SnapshotService.Rollback)),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/clone", "cloneVolume", "Clone a snapshot to a new volume", []rpc{commandRPC(&pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{}})},
 		withFlags[volumeops.CloneSnapshot]("volume clone {Volume}@{Snapshot} {Name}"),
 		func(ctx context.Context, s *admin.Session, in volumeops.CloneSnapshot) (*health.Volume, error) {

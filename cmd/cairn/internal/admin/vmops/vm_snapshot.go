@@ -208,6 +208,7 @@ type RollbackVM struct {
 	NewAddresses bool     `json:"newAddresses,omitempty" flag:"new-addresses" doc:"give the NICs new MAC and IP addresses, and the guest a new cloud-init instance ID"`
 	Restart      bool     `json:"restart,omitempty" flag:"restart" doc:"shut the VM down if it is running, and start it after the rollback"`
 	Force        bool     `json:"force,omitempty" flag:"force" doc:"with --restart, force the VM off without a guest shutdown"`
+	NoUndo       bool     `json:"noUndo,omitempty" flag:"no-undo" doc:"discard the present contents of the volumes, so that the rollback cannot be undone"`
 }
 
 // Rollback reverts a VM's definition and volumes to a snapshot, all of them or none.
@@ -224,7 +225,7 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 		return err
 	}
 	rollBack := func() (*pb.Result, error) {
-		op := &pb.RollbackVM{Vm: r.VM, Snapshot: r.Snapshot, Without: r.Without, NewAddresses: r.NewAddresses}
+		op := &pb.RollbackVM{Vm: r.VM, Snapshot: r.Snapshot, Without: r.Without, NewAddresses: r.NewAddresses, NoUndo: r.NoUndo}
 		return s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVm{RollbackVm: op}})
 	}
 	res, err := rollBack()

@@ -378,11 +378,21 @@ func (s SnapshotService) MarkDeleted(ctx context.Context, volume, snapshot strin
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteSnapshot{DeleteSnapshot: &pb.DeleteSnapshot{Volume: volume, Name: snapshot}}})
 }
 
+// RollbackVolume describes a rollback of a volume.
+type RollbackVolume struct {
+	request.Acts
+
+	Volume   string `json:"-" path:"name" doc:"name"`
+	Snapshot string `json:"-" path:"snapshot" doc:"snapshot name"`
+	NoUndo   bool   `json:"-" query:"noUndo" flag:"no-undo" doc:"discard the present contents, so that the rollback cannot be undone"`
+}
+
 // Rollback reverts a detached volume to one of its snapshots.
-func (s SnapshotService) Rollback(ctx context.Context, volume, snapshot string) error {
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: volume, Snapshot: snapshot}}})
-	if v := res.GetVolume(); v != nil { // also if no store has recorded the rollback
-		s.ReportUndo(v, snapshot)
+func (s SnapshotService) Rollback(ctx context.Context, r RollbackVolume) error {
+	op := &pb.RollbackVolume{Volume: r.Volume, Snapshot: r.Snapshot, NoUndo: r.NoUndo}
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: op}})
+	if v := res.GetVolume(); v != nil && !r.NoUndo { // also if no store has recorded the rollback
+		s.ReportUndo(v, r.Snapshot)
 	}
 	return err
 }
@@ -390,8 +400,8 @@ func (s SnapshotService) Rollback(ctx context.Context, volume, snapshot string) 
 // ReportUndo says how to undo the rollback of v to a snapshot.
 func (s SnapshotService) ReportUndo(v *pb.Volume, snapshot string) {
 	if undo := state.UndoOfRollback(v, snapshot); undo != "" {
-		s.Say("for %.0f hours, unless %d more rollbacks follow, you can return volume %s to its previous contents with `cairn snapshot rollback %s`",
-			state.RollbackKeep.Hours(), state.MaxRollbackSnapshots/2, v.Name, ids.SnapshotName(v.Name, undo))
+		s.Say("for %.0f hours, you can return volume %s to its previous contents with `cairn snapshot rollback %s`",
+			state.RollbackKeep.Hours(), v.Name, ids.SnapshotName(v.Name, undo))
 	}
 }
 

@@ -15,9 +15,9 @@ import (
 
 // Rollback returns `cairn volume rollback`.
 func Rollback(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var r volumeops.RollbackVolume
+	return command.Bind(&cobra.Command{
 		Use: "rollback VOLUME@SNAPSHOT", Short: "Roll a detached volume back to a snapshot", Args: cobra.ExactArgs(1),
-		Annotations: command.Acts(),
 		Long: `Roll a detached volume back to a snapshot, including its size at that time. Its previous
 contents are kept for 24 hours, as a snapshot that "cairn snapshot ls --all" lists. Roll back to that
 snapshot to undo the rollback, or delete it to free its space.`,
@@ -28,10 +28,11 @@ snapshot to undo the rollback, or delete it to free its space.`,
 				return err
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return volumeops.Snapshots(s).Rollback(ctx, v, snap)
+				r.Volume, r.Snapshot = v, snap
+				return volumeops.Snapshots(s).Rollback(ctx, r)
 			})
 		},
-	}
+	}, &r)
 }
 
 // Clone returns `cairn volume clone`.
