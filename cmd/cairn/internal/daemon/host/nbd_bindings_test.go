@@ -4,12 +4,14 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/nbd"
 )
 
 func TestOutdatedCopyOfBindingsIsNotRead(t *testing.T) {
@@ -33,24 +35,21 @@ func TestOutdatedCopyOfBindingsIsNotRead(t *testing.T) {
 }
 
 func TestRemoteClientsNeedTheSystemDisk(t *testing.T) {
+	testenv.Programs(t, "qemu-img")
 	s := newSite(t)
 	cfg := s.config("host-1", 1, s.path("store"))
 	cfg.NBDTCP = &config.NBDOverTCP{Listen: s.net + "2:10809", Clients: []config.NBDClient{{Name: config.AnyNBDClient, Volumes: []string{"*"}}}}
 	record := filepath.Join(cfg.Dir, "survivors.json")
-	remote := func() error {
-		dev, err := nbdclient.Dial(t.Context(), "nbd://"+cfg.NBDTCP.Listen+"/v", nil)
-		if err != nil {
-			return err
-		}
-		return dev.Close()
+	remote := func() error { // cairn's own client would keep its binding itself
+		return exec.CommandContext(t.Context(), "qemu-img", "info", "-f", "raw", "nbd://"+cfg.NBDTCP.Listen+"/v").Run()
 	}
 	h := s.host(cfg)
 	s.write("host-1")
 	s.must(remote())
 
 	eventually(t, "the record cannot be replaced", func() bool { return os.Mkdir(record+".new", 0o700) == nil })
-	s.use(s.reconnect(cfg))
 	eventually(t, "a new remote client is refused", func() bool { return remote() != nil })
+	s.must(exec.CommandContext(t.Context(), "qemu-img", "info", "-f", "raw", nbd.UnixURI("v", cfg.NBD)).Run())
 	h.stateVersion.Store(anyClientVersion - 1)
 	if err := h.bindings.AwaitSaved(true); err != nil && h.mayRollBack() {
 		t.Errorf("during the upgrade: %v", err)
