@@ -3,6 +3,7 @@
 package server
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -108,6 +109,11 @@ func (r *replay) backUp(out io.Writer, rec record, tmp string, load func() error
 		return err
 	}
 	defer func() { err = errors.Join(err, r.fsm.close()) }()
+	r.fsm.secret = make([]byte, 32) // tmp may be less protected than the node's directory, and outlasts a kill
+	_, _ = rand.Read(r.fsm.secret)  // it never fails
+	if err := r.fsm.wipe(); err != nil {
+		return err
+	}
 	r.fsm.knows, r.fsm.fatal = state.Format, func(err error) { r.tooNew = err }
 	if err := catchCorruption("the metadata in "+r.dir, load); err != nil {
 		return err

@@ -6,11 +6,41 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/status"
 )
+
+// writerFunc is an io.Writer that only calls a function.
+type writerFunc func()
+
+func (w writerFunc) Write(p []byte) (int, error) { w(); return len(p), nil }
+
+// TMPDIR may be on a disk that is less protected than the node's, and a killed backup leaves its files there.
+func TestBackupDirectoryLeavesNothingReadableInTMPDIR(t *testing.T) {
+	tr := steadyTrio(t, nil)
+	c, ctx, at := tr.client(), tr.ctx(), tr.leader()
+	dir, tmp, files := tr.nodes[at].cfg.Dir, t.TempDir(), 0
+	hostUp(t, ctx, c, 1)
+	must(t, ctx, c, create("confidential"))
+	tr.stop(at)
+	t.Setenv("TMPDIR", tmp)
+	err := BackupDirectory(dir, writerFunc(sync.OnceFunc(func() {
+		paths, _ := filepath.Glob(filepath.Join(tmp, "*", "state", "*"))
+		for _, path := range paths {
+			files++
+			if b, err := linux.ReadStart(path, 1<<20); err != nil || bytes.Contains(b, []byte("confidential")) {
+				t.Errorf("%s has the name of a volume, or %v", path, err)
+			}
+		}
+	})))
+	if err != nil || files == 0 {
+		t.Errorf("%d files, %v", files, err)
+	}
+}
 
 // The cached state is written without sync, so only the snapshot and the log count.
 func TestBackupDirectoryHasSnapshotAndLog(t *testing.T) {

@@ -36,6 +36,8 @@ type fsm struct {
 	table int64    // memtable size in bytes
 	lock  *os.File // flock next to dir, so that no other process opens this state
 
+	secret []byte // if set, wipe encrypts the new database with it
+
 	// ending is above 0 while a goroutine waits to lock swap for writing. Long reads (snapshots and
 	// backups) then abort.
 	ending atomic.Int32

@@ -31,12 +31,15 @@ func tableBytes(id string) int64 {
 // nothing reads again, and the garbage collector's headroom doubles their cost in resident memory.
 const blockCacheBytes = 4 << 20
 
-func openBadger(dir string, tableBytes int64) (*badger.DB, error) {
-	opt := badger.DefaultOptions(dir).WithLogger(nil).WithSyncWrites(false).
-		WithMemTableSize(tableBytes).WithNumMemtables(2).WithBlockCacheSize(blockCacheBytes).
+func (f *fsm) openBadger() (*badger.DB, error) {
+	opt := badger.DefaultOptions(f.dir).WithLogger(nil).WithSyncWrites(false).
+		WithMemTableSize(f.table).WithNumMemtables(2).WithBlockCacheSize(blockCacheBytes).
 		WithChecksumVerificationMode(options.OnTableRead).WithVerifyValueChecksum(true).
 		WithValueLogFileSize(64 << 20).WithDetectConflicts(false).WithNumCompactors(2).
 		WithBypassLockGuard(true) // openFSM locks; Badger's lock would outlive a close in a forked child
+	if f.secret != nil {
+		opt = opt.WithEncryptionKey(f.secret).WithIndexCacheSize(4 * blockCacheBytes)
+	}
 	if err := badgercheck.Tables(opt); err != nil {
 		return nil, err
 	}
@@ -73,7 +76,7 @@ func (f *fsm) open(snapIndex, logLast uint64) (kept bool, err error) {
 		if err := mark.Close(); err != nil {
 			return false, fmt.Errorf("opening the state in %s: %w", f.dir, err)
 		}
-		if db, err := openBadger(f.dir, f.table); err == nil {
+		if db, err := f.openBadger(); err == nil {
 			f.db = db
 			kept = f.trusted() && f.applied >= snapIndex
 		}
@@ -142,7 +145,7 @@ func (f *fsm) wipe() error {
 	if err := os.RemoveAll(f.dir); err != nil {
 		return fmt.Errorf("wiping the state in %s: %w", f.dir, err)
 	}
-	db, err := openBadger(f.dir, f.table)
+	db, err := f.openBadger()
 	if err != nil {
 		return fmt.Errorf("opening the state in %s: %w", f.dir, err)
 	}
