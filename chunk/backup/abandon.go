@@ -25,7 +25,7 @@ func (r *Repo) Abandon(ctx context.Context, cluster string) (done Abandoned, err
 
 // abandonPins leaves the pins of backups that still exist, because they cost no space.
 func (r *Repo) abandonPins(ctx context.Context, cluster string) (removed int, err error) {
-	paths, err := r.names(ctx, "locks/", pinPath.MatchString)
+	paths, err := r.names(ctx, "locks/", pinPath().MatchString)
 	if err != nil {
 		return 0, err
 	}

@@ -67,7 +67,7 @@ func (f indexFile) path() string {
 
 // parseIndexFile reverses path.
 func parseIndexFile(path string) (f indexFile, ok bool) {
-	m := indexPath.FindStringSubmatch(path)
+	m := indexPath().FindStringSubmatch(path)
 	if m == nil || !fs.ValidPath(path) {
 		return f, false
 	}

@@ -7,13 +7,13 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/minio/minio-go/v7"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -58,14 +58,14 @@ func (s *S3) versionsError(prefix string, err error) error {
 }
 
 // ulid matches the version IDs of Versity's gateway, which begin with their time in milliseconds.
-var ulid = regexp.MustCompile(`^0[1-3][` + ulidDigits + `]{24}$`)
+var ulid = lazy.Regexp(`^0[1-3][` + ulidDigits + `]{24}$`)
 
 const ulidDigits = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
 // writtenAt returns the time at which a version was written. Versity's gateway changes LastModified
 // when another version covers it.
 func writtenAt(o minio.ObjectInfo) time.Time {
-	if !ulid.MatchString(o.VersionID) {
+	if !ulid().MatchString(o.VersionID) {
 		return o.LastModified
 	}
 	ms := int64(0)

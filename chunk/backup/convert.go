@@ -139,7 +139,7 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if err := c.abandonPlainData(ctx); err != nil {
 		return err
 	}
-	pins, err := (&Repo{b: c.bucket}).names(ctx, "locks/", pinPath.MatchString) // each holds an unencrypted index
+	pins, err := (&Repo{b: c.bucket}).names(ctx, "locks/", pinPath().MatchString) // each holds an unencrypted index
 	for _, name := range append(pins, nextName) {
 		if err == nil {
 			err = c.bucket.Remove(ctx, name)
@@ -227,7 +227,7 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 		}
 	}
 	if err := c.Plain.listNames(ctx, familyDir, func(path string) error {
-		if !memberPath.MatchString(path) {
+		if !memberPath().MatchString(path) {
 			return nil
 		}
 		return c.Encrypted.putEmpty(ctx, path)

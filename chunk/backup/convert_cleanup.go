@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -20,14 +21,14 @@ import (
 const convertingDir = sealedDir + "converting/"
 
 var (
-	markOrReceiptPath = regexp.MustCompile(`^(` + damagedDir + `[^/]+/[a-z0-9][a-z0-9._-]*|` + receiptDir + `[^/]+/[^/]+@[0-9]+)$`)
-	retiredPath       = regexp.MustCompile(`^` + retiredDir + `[0-9a-f]{32}-`)
+	markOrReceiptPath = lazy.Regexp(`^(` + damagedDir + `[^/]+/[a-z0-9][a-z0-9._-]*|` + receiptDir + `[^/]+/[^/]+@[0-9]+)$`)
+	retiredPath       = lazy.Regexp(`^` + retiredDir + `[0-9a-f]{32}-`)
 )
 
 // isPlainFile reports whether a path is that of one of an unencrypted repository's files, other than its data and records.
 func isPlainFile(path string) bool {
 	tag, deleted := strings.CutPrefix(path, deletedDir)
-	return deleted && isTag(tag) || slices.ContainsFunc([]*regexp.Regexp{indexPath, markOrReceiptPath, retiredPath, outlinePath, memberPath, condemnedPath, lockPath, pinPath},
+	return deleted && isTag(tag) || slices.ContainsFunc([]*regexp.Regexp{indexPath(), markOrReceiptPath(), retiredPath(), outlinePath(), memberPath(), condemnedPath(), lockPath(), pinPath()},
 		func(own *regexp.Regexp) bool { return own.MatchString(path) })
 }
 

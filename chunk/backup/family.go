@@ -6,10 +6,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 // familyDir has an empty file FAMILY/VOLUMEID-NAME for each member of a family: a volume, and the clones that descend
@@ -21,7 +22,7 @@ import (
 // for a backup that is waiting itself.
 const familyDir = "families/"
 
-var memberPath = regexp.MustCompile(`^` + familyDir + `[0-9a-f]{32}/([0-9]{1,19})-([^/.][^/]*)$`)
+var memberPath = lazy.Regexp(`^` + familyDir + `[0-9a-f]{32}/([0-9]{1,19})-([^/.][^/]*)$`)
 
 const (
 	// relativeStall is how long a backup waits for a relative's whose entry does not change.
@@ -38,7 +39,7 @@ type member struct {
 }
 
 func parseMember(path string) (member, bool) {
-	m := memberPath.FindStringSubmatch(path)
+	m := memberPath().FindStringSubmatch(path)
 	if m == nil {
 		return member{}, false
 	}

@@ -4,25 +4,25 @@ package backup
 
 import (
 	"context"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 var (
 	// indexPath matches the names that can be an index. A listing does not read other files.
-	indexPath = regexp.MustCompile(`^(volumes|running)/([^/]+)/([a-z0-9][a-z0-9._-]*)(?:@([0-9]+)(-dropped)?)?$`)
+	indexPath = lazy.Regexp(`^(volumes|running)/([^/]+)/([a-z0-9][a-z0-9._-]*)(?:@([0-9]+)(-dropped)?)?$`)
 	// backupID matches the IDs that cairn gives to backups. An invalid index with such a name is a
 	// damaged backup, and with any other name it is a foreign file.
-	backupID = regexp.MustCompile(`(^[0-9]|[0-9]{8}-[0-9]{6})[0-9-]*$`)
+	backupID = lazy.Regexp(`(^[0-9]|[0-9]{8}-[0-9]{6})[0-9-]*$`)
 	// lockPath matches the names that Lock generates.
-	lockPath = regexp.MustCompile(`^locks/[A-Z2-7]{26,}$`)
+	lockPath = lazy.Regexp(`^locks/[A-Z2-7]{26,}$`)
 	// dataPath matches the names of pieces and lists.
-	dataPath = regexp.MustCompile(`^data/[0-9a-f]{2}/[0-9a-f]{64}$`)
+	dataPath = lazy.Regexp(`^data/[0-9a-f]{2}/[0-9a-f]{64}$`)
 	// onceEncrypted matches a path whose last part was an encrypted name before it was renamed.
-	onceEncrypted = regexp.MustCompile(`(?i)[0-9a-v]{32}[^/]*$`)
+	onceEncrypted = lazy.Regexp(`(?i)[0-9a-v]{32}[^/]*$`)
 )
 
 // systemFiles are created by file systems, file servers and desktops on their own.
@@ -47,7 +47,7 @@ func (r *Repo) checkIndexes(ctx context.Context, xs []*Index, step func()) ([]er
 	for _, x := range xs {
 		volumes[x.Volume] = true
 	}
-	l, err := r.scanWith(ctx, "", func(f indexFile) bool { return len(xs) == 0 || volumes[f.volume] || !backupID.MatchString(f.id) }, func(x *Index) { x.Chunks = nil; step() })
+	l, err := r.scanWith(ctx, "", func(f indexFile) bool { return len(xs) == 0 || volumes[f.volume] || !backupID().MatchString(f.id) }, func(x *Index) { x.Chunks = nil; step() })
 	if err == nil {
 		err = r.markIndexes(ctx, l.Damaged)
 	}
@@ -102,7 +102,7 @@ func (r *Repo) isStray(ctx context.Context, path string, l Listing) (bool, error
 	case kind == status.NotFound:
 		return true, nil
 	case r.Encrypted(): // an index cannot be decrypted under another name
-		return onceEncrypted.MatchString(path), nil
+		return onceEncrypted().MatchString(path), nil
 	case err != nil && kind != status.Corrupt:
 		return false, err
 	}

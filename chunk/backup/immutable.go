@@ -160,7 +160,7 @@ func (r *Repo) removeProbes(ctx context.Context) error {
 }
 
 func isProbe(name string) bool {
-	return strings.HasPrefix(name, probeDir) && lockPath.MatchString("locks/"+name[len(probeDir):])
+	return strings.HasPrefix(name, probeDir) && lockPath().MatchString("locks/"+name[len(probeDir):])
 }
 
 // chooseDate gives a backup its date, and a new one if it has been running for a third of the period.

@@ -13,11 +13,11 @@ import (
 
 // isLoose reports whether a path is that of a piece or a list.
 func isLoose(path string) bool {
-	return dataPath.MatchString(path) && objectPath(path[len(dataDir)+3:]) == path
+	return dataPath().MatchString(path) && objectPath(path[len(dataDir)+3:]) == path
 }
 
 func checkObjectName(name string) error {
-	if len(name) != 2*sha256.Size || !dataPath.MatchString(objectPath(name)) {
+	if len(name) != 2*sha256.Size || !dataPath().MatchString(objectPath(name)) {
 		return status.Errorf(status.Corrupt, "%q is not a valid object name", name)
 	}
 	return nil

@@ -8,16 +8,16 @@ import (
 	"encoding/hex"
 	"errors"
 	"maps"
-	"regexp"
 	"slices"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // condemnedDir has the lists with which earlier releases coordinate their sweeps and backups in format 3.
 const condemnedDir = "condemned/"
 
-var condemnedPath = regexp.MustCompile(`^` + condemnedDir + `[A-Z2-7]{26}(-[0-9a-f]+)?(\.(finished|abandoned)-[0-9]+)?$`)
+var condemnedPath = lazy.Regexp(`^` + condemnedDir + `[A-Z2-7]{26}(-[0-9a-f]+)?(\.(finished|abandoned)-[0-9]+)?$`)
 
 // objectSet is a set of object names, which takes about 50 MiB for each TiB of pieces.
 type objectSet map[[32]byte]struct{}
@@ -59,7 +59,7 @@ func (p *packSweep) sweepLoose(ctx context.Context, doubt bool) error {
 	if err := p.deleteFiles(ctx, unused.paths()); err != nil || p.r.Format() < packedFormat {
 		return err
 	}
-	lists, err := p.r.names(ctx, condemnedDir, condemnedPath.MatchString)
+	lists, err := p.r.names(ctx, condemnedDir, condemnedPath().MatchString)
 	for _, path := range lists {
 		if err := p.r.remove(ctx, path); err != nil && !errors.Is(err, ErrLocked) {
 			return err

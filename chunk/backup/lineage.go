@@ -87,7 +87,7 @@ func (r *Repo) Recent(ctx context.Context, enough func(*Index) bool) (recent []*
 // rankByName returns the order of a backup without reading its index, or else the time in its ID, or 0.
 func rankByName(f indexFile, receipts map[string][]receipt) int64 {
 	order := orderIn(receipts[f.name()])
-	if m := idTime.FindStringSubmatch(f.id); order == 0 && m != nil {
+	if m := idTime().FindStringSubmatch(f.id); order == 0 && m != nil {
 		if t, err := time.Parse("20060102-150405", m[2]); err == nil {
 			return t.UnixNano()
 		}
@@ -120,7 +120,7 @@ func (r *Repo) Superseded(ctx context.Context, final *Index) (bool, error) {
 }
 
 func seriesOf(volume, id string) string {
-	if m := idTime.FindStringSubmatch(id); m != nil {
+	if m := idTime().FindStringSubmatch(id); m != nil {
 		return volume + "/" + m[1]
 	}
 	return volume

@@ -7,9 +7,9 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -25,11 +25,11 @@ type Damaged struct {
 func (d Damaged) Name() string { return ids.SnapshotName(d.Volume, d.ID) }
 
 // idTime matches the time in an ID, which may begin with the name of a policy.
-var idTime = regexp.MustCompile(`^(.*)([0-9]{8}-[0-9]{6})`)
+var idTime = lazy.Regexp(`^(.*)([0-9]{8}-[0-9]{6})`)
 
 // MayBeNewer reports whether d may be newer than the backup with an ID. Its own ID is the only time that it still has.
 func (d Damaged) MayBeNewer(id string) bool {
-	own, other := idTime.FindStringSubmatch(d.ID), idTime.FindStringSubmatch(id)
+	own, other := idTime().FindStringSubmatch(d.ID), idTime().FindStringSubmatch(id)
 	if own == nil || other == nil || own[1] == other[1] {
 		return d.ID > id
 	}
@@ -123,7 +123,7 @@ func (r *Repo) load(ctx context.Context, files attempts, l *Listing) error {
 	}
 	switch {
 	case status.Of(err) == status.Corrupt:
-		if backupID.MatchString(f.id) || f.attempt > 1 || r.Encrypted() {
+		if backupID().MatchString(f.id) || f.attempt > 1 || r.Encrypted() {
 			l.Damaged = append(l.Damaged, Damaged{f.volume, f.id, err})
 		}
 	case err != nil:

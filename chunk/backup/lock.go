@@ -171,7 +171,7 @@ func (l *Lock) put(ctx context.Context) error {
 
 // checkConflicts removes stale conflicting locks and returns an error for the first live one.
 func (l *Lock) checkConflicts(ctx context.Context, force bool) error {
-	names, err := l.r.names(ctx, "locks/", lockPath.MatchString)
+	names, err := l.r.names(ctx, "locks/", lockPath().MatchString)
 	if err != nil {
 		return err
 	}

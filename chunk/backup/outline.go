@@ -7,9 +7,10 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"sync"
+
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 // outlineDir has a file for each volume or document, which caches its complete indexes without their chunks.
@@ -19,7 +20,7 @@ import (
 // while their size and date stay.
 const outlineDir = "outlines/"
 
-var outlinePath = regexp.MustCompile(`^` + outlineDir + `[^/.][^/]*$`)
+var outlinePath = lazy.Regexp(`^` + outlineDir + `[^/.][^/]*$`)
 
 // outlineVersion must rise when Index gets a field, because earlier releases leave that out of the outlines.
 const outlineVersion = 1
@@ -70,7 +71,7 @@ func (r *Repo) getOutlines(ctx context.Context, volume string, listed stamps) ma
 // updateOutlines follows a backup. It leaves out the indexes that it cannot read, so that each listing tries again.
 func (r *Repo) updateOutlines(ctx context.Context, volume string, step func()) error {
 	listing, listed := withStamps(ctx)
-	paths, err := r.names(listing, stateComplete.dir()+volume+"/", indexPath.MatchString)
+	paths, err := r.names(listing, stateComplete.dir()+volume+"/", indexPath().MatchString)
 	if err != nil || len(listed) < 2 {
 		return err
 	}

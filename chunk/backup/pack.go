@@ -8,12 +8,12 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -29,7 +29,7 @@ const (
 	backupTagLength = volumeTagLength + 1 + 16
 )
 
-var packName = regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{16}-[0-9]{1,19}-[a-z2-7]{12}-[0-9a-f]{1,8}$`)
+var packName = lazy.Regexp(`^[0-9a-f]{8}-[0-9a-f]{16}-[0-9]{1,19}-[a-z2-7]{12}-[0-9a-f]{1,8}$`)
 
 // packPath spreads the packs of a volume over 16 directories, and lets one listing find them all.
 func packPath(name string) string {
@@ -41,7 +41,7 @@ func (r *Repo) backupTag(x *Index) string {
 	return (r.nameOf([]byte("volume " + x.Volume))[:volumeTagLength] + "-" + r.nameOf([]byte("backup "+x.Name())))[:backupTagLength]
 }
 
-func isTag(text string) bool { return packName.MatchString(text + "-1-aaaaaaaaaaaa-0") }
+func isTag(text string) bool { return packName().MatchString(text + "-1-aaaaaaaaaaaa-0") }
 
 // writerOf returns the tag and the attempt of the backup that wrote a pack.
 func writerOf(pack string) (tag string, attempt uint64) {
@@ -52,7 +52,7 @@ func writerOf(pack string) (tag string, attempt uint64) {
 
 // packAt returns the name of the pack at a path, or "" if the file is something else.
 func packAt(path string) string {
-	if name := path[strings.LastIndex(path, "/")+1:]; packName.MatchString(name) && packPath(name) == path {
+	if name := path[strings.LastIndex(path, "/")+1:]; packName().MatchString(name) && packPath(name) == path {
 		return name
 	}
 	return ""

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -24,7 +25,7 @@ const (
 	pinTries  = 2
 )
 
-var pinPath = regexp.MustCompile(`^` + pinPrefix + `[0-9A-Za-z]+$`)
+var pinPath = lazy.Regexp(`^` + pinPrefix + `[0-9A-Za-z]+$`)
 
 // pinsOf returns the prefix of the names of a task's pins.
 func pinsOf(task TaskID) string {
@@ -129,7 +130,7 @@ func (r *Repo) getPin(ctx context.Context, path string) (*pin, []byte, error) {
 // pinned returns the backups that are being restored, and removes the pins of restores that have
 // ended.
 func (r *Repo) pinned(ctx context.Context, o SweepOptions) (xs []*Index, err error) {
-	paths, err := r.names(ctx, "locks/", pinPath.MatchString)
+	paths, err := r.names(ctx, "locks/", pinPath().MatchString)
 	if err != nil {
 		return nil, err
 	}

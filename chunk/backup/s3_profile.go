@@ -7,13 +7,13 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 
 	"gopkg.in/ini.v1"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -67,7 +67,7 @@ var (
 	awsDialect = ini.LoadOptions{InsensitiveKeys: true, IgnoreInlineComment: true, IgnoreContinuation: true, PreserveSurroundedQuote: true,
 		AllowNestedValues: true, SkipUnrecognizableLines: true}
 	// rawQuote matches a value that begins with one of the parser's own quotes, which no option turns off.
-	rawQuote = regexp.MustCompile("(?m)^([^=:\n]*[=:][ \t]*)((?:`|\"\"\").*?)[ \t\r]*$")
+	rawQuote = lazy.Regexp("(?m)^([^=:\n]*[=:][ \t]*)((?:`|\"\"\").*?)[ \t\r]*$")
 )
 
 // addFile lets the settings of a file override those of earlier ones. A profile's keys come from one file.
@@ -85,7 +85,7 @@ func (p profile) addFile(path string) error {
 	} else if err != nil {
 		return err
 	}
-	file, err := ini.LoadSources(awsDialect, rawQuote.ReplaceAll(content, []byte("$1`$2`")))
+	file, err := ini.LoadSources(awsDialect, rawQuote().ReplaceAll(content, []byte("$1`$2`")))
 	if err != nil {
 		return err
 	}
@@ -128,15 +128,15 @@ func (p profile) endpoint(service string) (from, at string) {
 
 // A word may have quoted parts.
 var (
-	oneWord    = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|\S)+`)
-	quotedPart = regexp.MustCompile(`"([^"]*)"|'([^']*)'`)
+	oneWord    = lazy.Regexp(`(?:"[^"]*"|'[^']*'|\S)+`)
+	quotedPart = lazy.Regexp(`"([^"]*)"|'([^']*)'`)
 )
 
 // words splits a command line or the name of a section.
 func words(line string) []string {
-	all := oneWord.FindAllString(line, -1)
+	all := oneWord().FindAllString(line, -1)
 	for i := range all {
-		all[i] = quotedPart.ReplaceAllString(all[i], "$1$2")
+		all[i] = quotedPart().ReplaceAllString(all[i], "$1$2")
 	}
 	return all
 }

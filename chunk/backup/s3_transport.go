@@ -10,10 +10,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"regexp"
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
 )
 
@@ -101,9 +101,9 @@ func (t s3Transport) try(req *http.Request, receive receiver) (*http.Response, e
 }
 
 var (
-	errorElement   = regexp.MustCompile(`<(\w+:)?Error\b`)
-	listingElement = regexp.MustCompile(`<(\w+:)?List`)
-	transientCode  = regexp.MustCompile(`<Code>(BadDigest|IncompleteBody|OperationAborted)<`)
+	errorElement   = lazy.Regexp(`<(\w+:)?Error\b`)
+	listingElement = lazy.Regexp(`<(\w+:)?List`)
+	transientCode  = lazy.Regexp(`<Code>(BadDigest|IncompleteBody|OperationAborted)<`)
 )
 
 // checkReply fails for the transient errors that minio-go does not know. It also fails for a web page,
@@ -111,11 +111,11 @@ var (
 func checkReply(req *http.Request, resp *http.Response, reply []byte) error {
 	q := req.URL.Query()
 	switch code := resp.StatusCode; {
-	case code == http.StatusOK && (q.Has("list-type") || q.Has("versions")) && !listingElement.Match(reply),
-		(code == http.StatusNotFound || code >= http.StatusBadGateway && code <= http.StatusGatewayTimeout) && len(reply) > 0 && !errorElement.Match(reply):
+	case code == http.StatusOK && (q.Has("list-type") || q.Has("versions")) && !listingElement().Match(reply),
+		(code == http.StatusNotFound || code >= http.StatusBadGateway && code <= http.StatusGatewayTimeout) && len(reply) > 0 && !errorElement().Match(reply):
 		return fmt.Errorf("the response (%s) is not from an S3 service: check the endpoint and any proxy in front of it", resp.Status)
 	case code >= http.StatusBadRequest:
-		if m := transientCode.FindSubmatch(reply); m != nil {
+		if m := transientCode().FindSubmatch(reply); m != nil {
 			return fmt.Errorf("the server reports %s", m[1])
 		}
 	}

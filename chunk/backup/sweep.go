@@ -101,8 +101,8 @@ func (s *sweepRun) removeAbandoned(ctx context.Context) error {
 	if err := s.dropEnded(ctx); err != nil {
 		return err
 	}
-	outlines, err := r.names(ctx, outlineDir, outlinePath.MatchString)
-	members, membersErr := r.names(ctx, familyDir, memberPath.MatchString) // before the entries, which precede them
+	outlines, err := r.names(ctx, outlineDir, outlinePath().MatchString)
+	members, membersErr := r.names(ctx, familyDir, memberPath().MatchString) // before the entries, which precede them
 	if err = cmp.Or(err, membersErr); err != nil {
 		return err
 	}

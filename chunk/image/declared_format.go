@@ -7,10 +7,10 @@ package image
 import (
 	"cmp"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -30,14 +30,14 @@ var suffixes = map[string]string{
 var shortSuffixes = map[string]string{"tgz": "tar.gz", "tbz": "tar.bz2", "tbz2": "tar.bz2", "txz": "tar.xz", "tzst": "tar.zst"}
 
 // flatExtent matches the names of the raw files that belong to a VMDK descriptor.
-var flatExtent = regexp.MustCompile(`-(flat|f\d{3})\.vmdk$`)
+var flatExtent = lazy.Regexp(`-(flat|f\d{3})\.vmdk$`)
 
 // declaration lists formats as a file name does, with the outermost last, as in ".qcow2.gz".
 type declaration string
 
 // declaredByName returns what a file's name declares.
 func declaredByName(name string) declaration {
-	return declaration(flatExtent.ReplaceAllString(strings.ToLower(path.Base(name)), ".raw"))
+	return declaration(flatExtent().ReplaceAllString(strings.ToLower(path.Base(name)), ".raw"))
 }
 
 // declaredByCaller returns what Source.Format declares.

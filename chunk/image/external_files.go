@@ -7,10 +7,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
-	"regexp"
 	"strings"
 	"unicode/utf16"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -112,7 +112,7 @@ func (h *header) extension(kind uint32) string {
 }
 
 // extentName matches the file names in a VMDK descriptor: RW 4192256 SPARSE "disk-s001.vmdk"
-var extentName = regexp.MustCompile(`(?m)^\s*(?:RW|RDONLY|NOACCESS)\s+\d+\s+\w+\s+"([^"]+)"`)
+var extentName = lazy.Regexp(`(?m)^\s*(?:RW|RDONLY|NOACCESS)\s+\d+\s+\w+\s+"([^"]+)"`)
 
 // vmdk accepts only a monolithic VMDK, which embeds its descriptor in the second sector. A
 // descriptor that lists other files is either a file of its own, or embedded in a file whose
@@ -143,7 +143,7 @@ func (h *header) vmdk(name string) error {
 		return nil
 	}
 	var files []string
-	for _, m := range extentName.FindAllStringSubmatch(text, 3) {
+	for _, m := range extentName().FindAllStringSubmatch(text, 3) {
 		files = append(files, m[1])
 	}
 	return externalFileError(name, "only describes a disk, whose data is in", strings.Join(files, " "))

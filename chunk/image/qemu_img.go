@@ -11,12 +11,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -189,7 +189,7 @@ func (o *opener) qemuImg(ctx context.Context, f *os.File, parse func(*json.Decod
 // qemuImgError explains why a command of qemu-img has failed. Its exit status is -1 after a signal.
 func (o *opener) qemuImgError(command string, exit int, stderr string, limits processLimits) error {
 	said, _, _ := strings.Cut(strings.TrimSpace(stderr), "\n")
-	said = errorPrefix.ReplaceAllString(said, "")
+	said = errorPrefix().ReplaceAllString(said, "")
 	name := ids.ShellWord(o.name)
 	switch {
 	case exit < 0, strings.Contains(said, "Cannot allocate memory"):
@@ -221,4 +221,4 @@ func (b *firstBytes) Write(p []byte) (int, error) {
 func descriptorPath(fd uintptr) string { return fmt.Sprintf("/proc/self/fd/%d", fd) }
 
 // errorPrefix matches the boilerplate at the start of qemu-img's errors.
-var errorPrefix = regexp.MustCompile(`^qemu-img: (Could not open '[^']*': )*`)
+var errorPrefix = lazy.Regexp(`^qemu-img: (Could not open '[^']*': )*`)

@@ -15,7 +15,7 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := cli.RootCommand().ExecuteContext(ctx)
+	err := cli.RootFor(os.Args[1:]).ExecuteContext(ctx)
 	stop()
 	cli.ReportJSON(os.Stderr, os.Args[1:], err)
 	os.Exit(cli.Report(err))

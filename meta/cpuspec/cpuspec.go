@@ -6,10 +6,10 @@ package cpuspec
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -45,7 +45,7 @@ var intelMitigations = strings.Fields(`arch-capabilities rdctl-no ibrs-all skip-
 	sbdr-ssdp-no fbsdp-no psdp-no pbrsb-no bhi-no gds-no rfds-no its-no fb-clear rfds-clear`)
 
 // A flag becomes part of QEMU's options, in which a comma would begin another option.
-var flagText = regexp.MustCompile(`^[+-][a-z0-9][a-z0-9._-]{0,39}$`)
+var flagText = lazy.Regexp(`^[+-][a-z0-9][a-z0-9._-]{0,39}$`)
 
 // Vendor returns the vendor in a HostPlatform.host_cpu, or "".
 func Vendor(hostCPU string) string {
@@ -67,7 +67,7 @@ func CheckFlags(flags []string) error {
 		return fmt.Errorf("%d CPU flags are too many: use at most %d", len(flags), flagsMax)
 	}
 	for _, f := range flags {
-		if !flagText.MatchString(f) {
+		if !flagText().MatchString(f) {
 			return fmt.Errorf("%.40q is not a valid CPU flag: use +NAME to add a feature, and -NAME to remove one", f)
 		}
 		if f[0] == '+' && slices.Contains(flags, "-"+f[1:]) {

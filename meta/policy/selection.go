@@ -4,9 +4,9 @@ package policy
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -87,11 +87,11 @@ func isImage(v *pb.Volume) bool {
 	return tagged && slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return l.Name == "image" })
 }
 
-var partialName = regexp.MustCompile(`\.part\d?$`)
+var partialName = lazy.Regexp(`\.part\d?$`)
 
 // isPartial reports whether an import or a restore is filling a volume. Unfinished alone does not tell:
 // it is also set if a user creates a volume with a tag named part-of.
-func isPartial(v *pb.Volume) bool { return v.Unfinished && partialName.MatchString(v.Name) }
+func isPartial(v *pb.Volume) bool { return v.Unfinished && partialName().MatchString(v.Name) }
 
 func matchesByRule(s *pb.PolicySelector) bool {
 	return s.GetAll() || len(s.GetTags()) > 0 || s.GetTenant() != ""

@@ -4,11 +4,11 @@ package state
 
 import (
 	"bytes"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -23,7 +23,7 @@ type MemberTraces struct {
 	Changed bool     // an event records that a node was added, replaced or removed
 }
 
-var memberChange = regexp.MustCompile(`^metadata node (at \S+ added|\S+ replaced by .*|\S+ removed)$`)
+var memberChange = lazy.Regexp(`^metadata node (at \S+ added|\S+ replaced by .*|\S+ removed)$`)
 
 // Pair examines one pair of the state.
 func (t *MemberTraces) Pair(k, v []byte) {
@@ -31,7 +31,7 @@ func (t *MemberTraces) Pair(k, v []byte) {
 	case k[0] == tEvent:
 		e := &pb.Event{}
 		decode(v, e)
-		t.Changed = t.Changed || memberChange.MatchString(e.What)
+		t.Changed = t.Changed || memberChange().MatchString(e.What)
 	case bytes.Equal(k, trustKey):
 		list := &pb.Trust{}
 		decode(v, list)

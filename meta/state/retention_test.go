@@ -97,7 +97,7 @@ func TestKeptCloneFreesTheNameOfItsOwnSnapshot(t *testing.T) {
 	c.snap("v", base)
 	c.ok(cloneOf("v", base, "w"))
 	c.ok(byOperator(removeVolume("w", 0)))
-	if v := c.volume("v"); snapshot(v, base) != nil || !cloneName.MatchString(layer(v, 0).Name) {
+	if v := c.volume("v"); snapshot(v, base) != nil || !cloneName().MatchString(layer(v, 0).Name) {
 		t.Fatalf("the parent has %v", v.Layers)
 	}
 	c.tick(oneDay)

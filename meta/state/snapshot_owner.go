@@ -3,10 +3,10 @@ package state
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -29,8 +29,8 @@ const MaxHolds = 8
 
 // Before owners were recorded, cairn recognized its own snapshots by their names.
 var (
-	backupName = regexp.MustCompile(`^backup-\d{8}-\d{6}-\d{3}$`)
-	cloneName  = regexp.MustCompile(`^csi-base-[0-9a-f]{40}$`)
+	backupName = lazy.Regexp(`^backup-\d{8}-\d{6}-\d{3}$`)
+	cloneName  = lazy.Regexp(`^csi-base-[0-9a-f]{40}$`)
 )
 
 // OwnerOf returns the owner of a snapshot, or "" if it is a user's.
@@ -38,9 +38,9 @@ func OwnerOf(l *pb.Layer) string {
 	switch {
 	case l.Owner != "":
 		return l.Owner
-	case strings.HasPrefix(l.Name, "backup-") && backupName.MatchString(l.Name):
+	case strings.HasPrefix(l.Name, "backup-") && backupName().MatchString(l.Name):
 		return OwnerBackup
-	case strings.HasPrefix(l.Name, "csi-base-") && cloneName.MatchString(l.Name):
+	case strings.HasPrefix(l.Name, "csi-base-") && cloneName().MatchString(l.Name):
 		return OwnerClone
 	}
 	return ""

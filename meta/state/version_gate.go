@@ -81,7 +81,7 @@ var versionedFields = sync.OnceValue(func() map[protoreflect.MessageDescriptor][
 			add(f.Message())
 			needs := proto.GetExtension(f.Options(), pb.E_NeedsVersion).(uint32)
 			since := max(needs, proto.GetExtension(f.Options(), pb.E_IgnoredBefore).(uint32))
-			if f.ContainingOneof() != operations && (since > 0 || f.Message() != nil) {
+			if f.ContainingOneof() != operations() && (since > 0 || f.Message() != nil) {
 				all[m] = append(all[m], versionedField{f, since, needs})
 			}
 		}
@@ -94,8 +94,8 @@ var versionedFields = sync.OnceValue(func() map[protoreflect.MessageDescriptor][
 // eachVersioned calls visit for each versionedField that is set in m or in a message within it.
 // visit may clear the field.
 func eachVersioned(m protoreflect.Message, visit func(protoreflect.Message, versionedField)) {
-	if m.Descriptor() == operations.Parent() {
-		if op := m.WhichOneof(operations); op != nil {
+	if m.Descriptor() == operations().Parent() {
+		if op := m.WhichOneof(operations()); op != nil {
 			eachVersioned(m.Get(op).Message(), visit)
 		}
 	}

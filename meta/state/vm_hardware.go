@@ -8,12 +8,12 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"uuid"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -39,9 +39,9 @@ const (
 
 // The names become part of QEMU's options, in which a comma would begin another option.
 var (
-	machineTypeName = regexp.MustCompile(`^pc-q35-[a-z0-9.-]{1,32}$`)
-	cpuModelName    = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
-	uuidText        = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
+	machineTypeName = lazy.Regexp(`^pc-q35-[a-z0-9.-]{1,32}$`)
+	cpuModelName    = lazy.Regexp(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+	uuidText        = lazy.Regexp(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
 )
 
 // defineVM implements PutVM. It checks a user's choice of hardware against the hosts. The hardware
@@ -253,13 +253,13 @@ func CheckHardware(vm string, hw *pb.VMHardware) error {
 	ports := slices.Compact(slices.Sorted(slices.Values(hw.NicPorts)))
 	legacy := hw.PortsBeforeNics >= MinPortsBeforeNICs && hw.PortsBeforeNics <= DiskSlots && len(hw.NicPorts) == NICPorts && len(ports) == NICPorts && slices.Max(ports) < NICPorts+SparePorts
 	switch {
-	case hw.MachineType != "" && !machineTypeName.MatchString(hw.MachineType):
+	case hw.MachineType != "" && !machineTypeName().MatchString(hw.MachineType):
 		return status.Errorf(status.Invalid, "VM %s: %.40q is not a valid machine type: use a version of q35, such as pc-q35-7.2", vm, hw.MachineType)
-	case hw.CpuModel != "" && !cpuModelName.MatchString(hw.CpuModel):
+	case hw.CpuModel != "" && !cpuModelName().MatchString(hw.CpuModel):
 		return status.Errorf(status.Invalid, "VM %s: %.40q is not a valid CPU model: use %s, or the name of one of QEMU's models without options", vm, hw.CpuModel, HostCPU)
 	case hw.Queues > MaxQueues:
 		return status.Errorf(status.Invalid, "VM %s cannot have %d queues for each device: use 1 to %d", vm, hw.Queues, MaxQueues)
-	case hw.Uuid != "" && !uuidText.MatchString(hw.Uuid):
+	case hw.Uuid != "" && !uuidText().MatchString(hw.Uuid):
 		return status.Errorf(status.Invalid, "VM %s: %.40q is not a valid UUID", vm, hw.Uuid)
 	case !legacy && (hw.PortsBeforeNics != 0 || len(hw.NicPorts) > 0):
 		return status.Errorf(status.Invalid, "VM %s has an invalid order of PCI ports: this is a bug in the caller", vm)

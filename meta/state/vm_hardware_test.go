@@ -45,7 +45,7 @@ func TestFirstStartPinsWhatAllHostsSupport(t *testing.T) {
 	c.ok(registerHost(&pb.Host{Name: "broken", Platform: &pb.HostPlatform{Problem: "too old", MachineTypes: []string{"pc-q35-6.2"}}}))
 	uuid := c.ok(putVM(vmWithDisks("m"), true)).Vm.Hardware.Uuid
 	want := &pb.VMHardware{MachineType: "pc-q35-7.2", CpuModel: "Haswell", Uuid: uuid, Queues: 2, Supervised: true, DiskSlots: map[string]uint32{"m": 0}}
-	if got := c.to("m", "new").GetVm().GetHardware(); !proto.Equal(got, want) || !uuidText.MatchString(uuid) {
+	if got := c.to("m", "new").GetVm().GetHardware(); !proto.Equal(got, want) || !uuidText().MatchString(uuid) {
 		t.Fatalf("at the first start: %v", got)
 	}
 	c.halt("m")

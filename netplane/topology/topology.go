@@ -9,9 +9,9 @@ package topology
 import (
 	"cmp"
 	"net/netip"
-	"regexp"
 	"slices"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -79,9 +79,9 @@ type BFD struct {
 }
 
 var (
-	nodeName = regexp.MustCompile(`^[a-z][a-z0-9-]{0,30}$`)
-	linkName = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,15}$`)
-	keyText  = regexp.MustCompile(`^[!#-~]([ !#-~]{0,62}[!#-~])?$`) // printable, no quotes, no leading or trailing space
+	nodeName = lazy.Regexp(`^[a-z][a-z0-9-]{0,30}$`)
+	linkName = lazy.Regexp(`^[A-Za-z0-9_.-]{1,15}$`)
+	keyText  = lazy.Regexp(`^[!#-~]([ !#-~]{0,62}[!#-~])?$`) // printable, no quotes, no leading or trailing space
 )
 
 // Normal validates the topology and returns it with defaults filled in. Errors are status.Invalid
@@ -130,7 +130,7 @@ func (t Topology) checkRange() error {
 func (t Topology) checkNodes(taken map[netip.Addr]string) error {
 	asns, names := map[uint32]string{}, map[string]bool{}
 	for i, n := range t.Nodes {
-		if !nodeName.MatchString(n.Name) || names[n.Name] {
+		if !nodeName().MatchString(n.Name) || names[n.Name] {
 			return invalid("node[%d].name: %q must be unique and consist of at most 31 characters of a-z, 0-9 and -", i, n.Name)
 		}
 		names[n.Name] = true
@@ -166,12 +166,12 @@ func (t Topology) checkCables(taken map[netip.Addr]string) error {
 			return invalid("cable[%d].spine: %q is not a spine of this topology", i, c.Spine)
 		}
 		for _, e := range [][2]string{{c.Host, c.HostLink}, {c.Spine, c.SpineLink}} {
-			if !linkName.MatchString(e[1]) || e[1] == "lo" || links[e] {
+			if !linkName().MatchString(e[1]) || e[1] == "lo" || links[e] {
 				return invalid("cable[%d].link: %q of %s is not a valid, unused interface name", i, e[1], e[0])
 			}
 			links[e] = true
 		}
-		if c.Key != "" && !keyText.MatchString(c.Key) {
+		if c.Key != "" && !keyText().MatchString(c.Key) {
 			return invalid("cable[%d].key: use 1 to 64 printable characters, without quotes and without leading or trailing spaces", i)
 		}
 		if len(c.Ends) == 0 || len(c.Ends) > maxEnds || len(c.Ends) == 2 && c.Ends[0].Host.Is4() == c.Ends[1].Host.Is4() {

@@ -5,9 +5,9 @@ package agent
 import (
 	"context"
 	"errors"
-	"regexp"
 	"sync"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -36,14 +36,14 @@ func (a *Agent) checkPlatform(ctx context.Context, v *pb.VM) error {
 }
 
 // badBootFile matches QEMU's complaints about the contents of a kernel or an initrd.
-var badBootFile = regexp.MustCompile(`(?i)(load|loading|invalid|linux|uncompressed) kernel|initrd is too large`)
+var badBootFile = lazy.Regexp(`(?i)(load|loading|invalid|linux|uncompressed) kernel|initrd is too large`)
 
 // blame marks the failure of a machine's start as the host's fault, unless the machine's
 // specification would fail on any host. Its volumes have been attached by then.
 func blame(spec *machine.Spec, err error) error {
 	refused := errors.Is(err, machine.ErrQEMUExited)
 	switch kind := status.Of(err); {
-	case spec.Possible() != nil, kind == status.Exists, kind == status.Invalid && !refused, refused && badBootFile.MatchString(err.Error()):
+	case spec.Possible() != nil, kind == status.Exists, kind == status.Invalid && !refused, refused && badBootFile().MatchString(err.Error()):
 		return err
 	}
 	return platform.Fault(err)

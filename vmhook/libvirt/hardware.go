@@ -4,15 +4,15 @@ package libvirt
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // versionedModel matches CPU models such as Skylake-Server-v4, which libvirt knows from 10.10 on.
-var versionedModel = regexp.MustCompile(`-v[0-9]+$`)
+var versionedModel = lazy.Regexp(`-v[0-9]+$`)
 
 const versionedModelsSince Version = 10_010_000
 
@@ -26,7 +26,7 @@ func hardwareXML(hw *pb.VMHardware, v Version) (text string, lacks []string) {
 	case model == "":
 	case model == state.HostCPU:
 		cpu = "<cpu mode='host-passthrough'/>"
-	case versionedModel.MatchString(model) && v < versionedModelsSince:
+	case versionedModel().MatchString(model) && v < versionedModelsSince:
 		lacks = append(lacks, "its CPU model "+model)
 	default:
 		cpu = fmt.Sprintf("<cpu mode='custom' match='exact'><model fallback='forbid'>%s</model></cpu>", attribute(model))

@@ -43,7 +43,7 @@ const (
 // of the last write. With follow it continues with new output, including that of later runs, until
 // ctx ends. It returns status.NotFound if no machine of that name has run on this host.
 func ReadLog(ctx context.Context, dir, name string, l Log, follow bool, take func(written time.Time, text []byte) error) error {
-	if !goodName.MatchString(name) {
+	if !goodName().MatchString(name) {
 		return status.Errorf(status.Invalid, "%q is not a valid VM name", name)
 	}
 	path := l.file(dir, name)

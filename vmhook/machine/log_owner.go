@@ -30,7 +30,7 @@ func Dirs(dir string) (names []string, err error) {
 		return nil, status.Errorf(status.IO, "VM directory: %w", err)
 	}
 	for _, e := range entries {
-		if e.IsDir() && goodName.MatchString(e.Name()) {
+		if e.IsDir() && goodName().MatchString(e.Name()) {
 			names = append(names, e.Name())
 		}
 	}
@@ -44,7 +44,7 @@ func Dirs(dir string) (names []string, err error) {
 // Earlier releases recorded no owner. Each of their logs is from one run, so it is the owner's if it was
 // last written after the VM was created.
 func Claim(dir, name string, o Owner, create bool) (discarded bool, err error) {
-	if !goodName.MatchString(name) {
+	if !goodName().MatchString(name) {
 		return false, status.Errorf(status.Invalid, "%q is not a valid VM name", name)
 	}
 	f := filesOf(dir, name)

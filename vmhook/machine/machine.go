@@ -276,7 +276,7 @@ func Find(dir, name string) (*Machine, error) {
 	if err != nil {
 		return nil, status.Errorf(status.IO, "VM directory: %w", err)
 	}
-	if !goodName.MatchString(name) {
+	if !goodName().MatchString(name) {
 		return nil, status.Errorf(status.Invalid, "%q is not a valid VM name", name)
 	}
 	rec, err := loadRecord(dir, name)

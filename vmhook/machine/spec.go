@@ -6,9 +6,9 @@ import (
 	"cmp"
 	"net/url"
 	"path/filepath"
-	"regexp"
 	"strconv"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/status"
@@ -128,12 +128,12 @@ func Choose(r kvm.Result) Accel {
 
 // goodName keeps names usable as a directory and inside QEMU's options, where
 // a comma would begin the next option.
-var goodName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+var goodName = lazy.Regexp(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 // Possible validates the parts of a spec that do not depend on its host or on its disks' locations.
 func (s *Spec) Possible() error {
 	switch {
-	case !goodName.MatchString(s.Name):
+	case !goodName().MatchString(s.Name):
 		return status.Errorf(status.Invalid, "VM name %q: want 1 to 63 letters, digits, dots, dashes or underscores, beginning with a letter or digit", s.Name)
 	case s.CPUs < 1 || s.CPUs > cpusMax:
 		return status.Errorf(status.Invalid, "VM %s: %d CPUs; want 1 to %d", s.Name, s.CPUs, cpusMax)

@@ -6,16 +6,16 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // versionedCPU matches the CPU models whose features never change.
-var versionedCPU = regexp.MustCompile(`-v\d+$`)
+var versionedCPU = lazy.Regexp(`-v\d+$`)
 
 // missingMax is the most features that a host may lack of a model in HostPlatform.cpus.
 const missingMax = 6
@@ -77,7 +77,7 @@ func setCPUs(p *pb.HostPlatform, host cpuProps, models []cpuDefinition, expand f
 	p.HostCpu = fmt.Sprintf("%v-%v-%v-%x", host["vendor"], host["family"], host["model"], sum[:4])
 	rank := map[string]int{}
 	for _, c := range models {
-		if len(c.Unavailable) > missingMax || !versionedCPU.MatchString(c.Name) {
+		if len(c.Unavailable) > missingMax || !versionedCPU().MatchString(c.Name) {
 			continue
 		}
 		props, err := expand(c.Name)

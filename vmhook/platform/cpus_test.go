@@ -40,7 +40,7 @@ func installedModels(t *testing.T) map[string]cpuProps {
 	var models []cpuDefinition
 	err := errors.Join(inErr, outErr, cmd.Start(), m.call("qmp_capabilities", nil, nil), m.call("query-cpu-definitions", nil, &models))
 	for _, c := range models {
-		if err == nil && versionedCPU.MatchString(c.Name) {
+		if err == nil && versionedCPU().MatchString(c.Name) {
 			all[c.Name], err = m.expand(c.Name)
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"io"
 	"maps"
 	"os/exec"
-	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
@@ -20,6 +19,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -155,7 +155,7 @@ func (m monitor) describe(p *pb.HostPlatform) error {
 
 // q35 matches the versioned machine types of upstream QEMU and of RHEL. Ubuntu has the former in
 // addition to its own.
-var q35 = regexp.MustCompile(`^pc-q35-(?:rhel)?(\d+(?:\.\d+)+)$`)
+var q35 = lazy.Regexp(`^pc-q35-(?:rhel)?(\d+(?:\.\d+)+)$`)
 
 // machineTypes returns the versioned q35 machine types, newest first.
 func (m monitor) machineTypes() ([]string, error) {
@@ -165,7 +165,7 @@ func (m monitor) machineTypes() ([]string, error) {
 	}
 	versions := map[string][]int{}
 	for _, t := range machines {
-		if match := q35.FindStringSubmatch(t.Name); match != nil {
+		if match := q35().FindStringSubmatch(t.Name); match != nil {
 			for part := range strings.SplitSeq(match[1], ".") {
 				n, _ := strconv.Atoi(part) // the pattern allows only digits
 				versions[t.Name] = append(versions[t.Name], n)

@@ -9,11 +9,12 @@ import (
 	"encoding/base64"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
 	"golang.org/x/crypto/ssh"
+
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 // cloud-init applies a network configuration, keys and user data only when the instance ID is new.
@@ -28,10 +29,10 @@ type instance struct{ identity, userData, keys, network string }
 
 const unchanged = "0"
 
-var instanceID = regexp.MustCompile(`^(\w[\w.-]*)(?:\+(\w+)\+(\w+)\+(\w+))?$`)
+var instanceID = lazy.Regexp(`^(\w[\w.-]*)(?:\+(\w+)\+(\w+)\+(\w+))?$`)
 
 func parseInstance(id string) (i instance, ok bool) {
-	m := instanceID.FindStringSubmatch(id)
+	m := instanceID().FindStringSubmatch(id)
 	if m == nil {
 		return i, false
 	}
@@ -138,12 +139,12 @@ for file in /root/.ssh/authorized_keys /home/*/.ssh/authorized_keys; do
 done
 `
 
-var base64Text = regexp.MustCompile(`^[A-Za-z0-9+/]{32,}=*$`)
+var base64Text = lazy.Regexp(`^[A-Za-z0-9+/]{32,}=*$`)
 
 // vendorData returns the boot hook, or nothing if cloud-init does the right thing without it. A key that
 // the user data names stays in the guest.
 func vendorData(id instance, removed []string, user []byte) []byte {
-	removed = slices.DeleteFunc(slices.Clone(removed), func(blob string) bool { return !base64Text.MatchString(blob) || bytes.Contains(user, []byte(blob)) })
+	removed = slices.DeleteFunc(slices.Clone(removed), func(blob string) bool { return !base64Text().MatchString(blob) || bytes.Contains(user, []byte(blob)) })
 	if !id.changed() && len(removed) == 0 {
 		return nil
 	}

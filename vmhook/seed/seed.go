@@ -7,13 +7,13 @@ package seed
 
 import (
 	"bytes"
-	"regexp"
 	"strings"
 	"unicode"
 	"unicode/utf8"
 
 	"golang.org/x/crypto/ssh"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -44,9 +44,9 @@ func (s Seed) Image() []byte {
 	return iso("cidata", files)
 }
 
-var hostname = regexp.MustCompile(`^[A-Za-z0-9]([-A-Za-z0-9]{0,61}[A-Za-z0-9])?(\.[A-Za-z0-9]([-A-Za-z0-9]{0,61}[A-Za-z0-9])?)*$`)
+var hostname = lazy.Regexp(`^[A-Za-z0-9]([-A-Za-z0-9]{0,61}[A-Za-z0-9])?(\.[A-Za-z0-9]([-A-Za-z0-9]{0,61}[A-Za-z0-9])?)*$`)
 
-func validHostname(name string) bool { return len(name) <= 253 && hostname.MatchString(name) }
+func validHostname(name string) bool { return len(name) <= 253 && hostname().MatchString(name) }
 
 // Possible validates the seed.
 func (s Seed) Possible() error {
@@ -75,7 +75,7 @@ func HostnameOf(vm string) string {
 	return strings.TrimRight(strings.NewReplacer(".", "-", "_", "-").Replace(vm), "-")
 }
 
-var keyInComment = regexp.MustCompile(`(ssh|ecdsa)-\S+\s+AAAA[A-Za-z0-9+/]{40}`)
+var keyInComment = lazy.Regexp(`(ssh|ecdsa)-\S+\s+AAAA[A-Za-z0-9+/]{40}`)
 
 // ParseKeys parses public keys in the format of id_ed25519.pub or authorized_keys. In their comments, it
 // replaces everything but text.
@@ -94,7 +94,7 @@ func ParseKeys(b []byte) (keys []string, err error) {
 		if err != nil {
 			return nil, status.Errorf(status.Invalid, "%.40q is not a valid public SSH key", line)
 		}
-		if keyInComment.MatchString(comment) {
+		if keyInComment().MatchString(comment) {
 			return nil, status.Errorf(status.Invalid, "the line %.40q has several SSH keys, of which only the first would work: put each on its own line", line)
 		}
 		proper := strings.TrimSuffix(line, comment)

@@ -5,8 +5,9 @@ package seed
 import (
 	"bytes"
 	"fmt"
-	"regexp"
 	"slices"
+
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 // userData returns the content of the file user-data, which must not be empty.
@@ -21,7 +22,7 @@ func userData(given []byte) []byte {
 var otherFormats = []string{"\x1f\x8b", "#!", "#include", "#part-handler", "#cloud-boothook", "#cloud-config-archive", "#cloud-config-jsonp", "## template: jinja"}
 
 // oddSpace matches a space other than ASCII's where YAML needs one. Web pages put them there.
-var oddSpace = regexp.MustCompile(`^ *(- +)*(-|[\w-]+:)?[\x{a0}\x{2000}-\x{200b}\x{202f}\x{3000}]`)
+var oddSpace = lazy.Regexp(`^ *(- +)*(-|[\w-]+:)?[\x{a0}\x{2000}-\x{200b}\x{202f}\x{3000}]`)
 
 // UserDataProblem says why cloud-init would ignore all or part of the user data, or returns "".
 func UserDataProblem(data []byte) string {
@@ -39,7 +40,7 @@ func UserDataProblem(data []byte) string {
 	}
 	number := 0
 	for line := range bytes.Lines(data) {
-		if number++; oddSpace.Match(line) {
+		if number++; oddSpace().Match(line) {
 			return fmt.Sprintf("line %d has a no-break space or another special space: replace it with an ordinary one", number)
 		}
 	}

@@ -6,11 +6,12 @@ import (
 	"bytes"
 	"fmt"
 	"io"
-	"regexp"
 	"strings"
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 // Limits of a YAML document. All but the first apply with its aliases expanded.
@@ -50,10 +51,10 @@ func (r *rationed) Read(b []byte) (int, error) {
 
 // hasTagDirective reports a definition of a prefix, which the library would copy for each use.
 func hasTagDirective(text []byte) bool {
-	return bytes.Contains(text, []byte("%TAG")) && tagDirective.Match(text)
+	return bytes.Contains(text, []byte("%TAG")) && tagDirective().Match(text)
 }
 
-var tagDirective = regexp.MustCompile(`(^|[\n\r\x{85}\x{2028}\x{2029}\x{feff}])%TAG[ \t]+!`)
+var tagDirective = lazy.Regexp(`(^|[\n\r\x{85}\x{2028}\x{2029}\x{feff}])%TAG[ \t]+!`)
 
 // decodeYAML is like yaml.Unmarshal, within the limits. Like cloud-init, it accepts only one document in
 // UTF-8, without custom tags. Its errors are short.

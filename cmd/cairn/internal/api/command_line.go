@@ -5,16 +5,16 @@ package api
 import (
 	"cmp"
 	"reflect"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // plainFlag matches a flag that needs no shell quoting.
-var plainFlag = regexp.MustCompile(`^--?([a-z][a-z0-9-]*(=[\w.-]*)?)?$`)
+var plainFlag = lazy.Regexp(`^--?([a-z][a-z0-9-]*(=[\w.-]*)?)?$`)
 
 // commandLine returns the equivalent command, quoted for a shell, or "" if there is none.
 func (o *op) commandLine(in any) string {
@@ -24,7 +24,7 @@ func (o *op) commandLine(in any) string {
 	}
 	words = append([]string{"cairn"}, words...)
 	for i, w := range words {
-		if !plainFlag.MatchString(w) {
+		if !plainFlag().MatchString(w) {
 			words[i] = ids.ShellWord(w)
 		}
 	}

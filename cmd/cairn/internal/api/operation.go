@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"reflect"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -24,8 +25,8 @@ type op struct {
 	summary      string // one-line description
 	requires     []rpc  // the cluster calls that it makes; the caller must be allowed all of them
 	in, out      reflect.Type
-	repeats      request.Repeats       // as the input declares
-	command      func(in any) []string // builds the equivalent command line
+	repeats      func() request.Repeats // as the input declares
+	command      func(in any) []string  // builds the equivalent command line
 	run          func(ctx context.Context, s *admin.Session, in any) (any, error)
 
 	header http.Header // in a request's copy: what run adds to the response
@@ -51,7 +52,10 @@ func mutate[In, Out any](method, path, name, does string, asks []rpc, command fu
 }
 
 func newOp[In, Out any](method, path, name, does string, asks []rpc, command func(In) []string, run func(context.Context, *admin.Session, In) (Out, error)) op {
-	repeats, _ := request.RepeatsOf(reflect.TypeFor[In]())
+	repeats := sync.OnceValue(func() request.Repeats { // every command would pay for it at its start
+		r, _ := request.RepeatsOf(reflect.TypeFor[In]())
+		return r
+	})
 	return op{method: method, path: path, name: name, summary: does, requires: asks, in: reflect.TypeFor[In](), out: reflect.TypeFor[Out](), repeats: repeats,
 		command: func(in any) []string { return command(*in.(*In)) },
 		run: func(ctx context.Context, s *admin.Session, in any) (any, error) {

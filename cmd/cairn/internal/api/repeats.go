@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"reflect"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,10 +15,11 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-var pathParameter = regexp.MustCompile(`\{\w+\}`)
+var pathParameter = lazy.Regexp(`\{\w+\}`)
 
 // Headers of responses.
 const (
@@ -33,9 +33,9 @@ type runFunc = func(ctx context.Context, s *admin.Session, in any) (any, error)
 // repeatParameter returns the query parameter with which an operation accepts work that is done already, or "".
 func (o *op) repeatParameter() string {
 	switch {
-	case o.repeats.Removes:
+	case o.repeats().Removes:
 		return "ifExists"
-	case o.repeats.Creates:
+	case o.repeats().Creates:
 		return "ifNotExists"
 	}
 	return ""
@@ -94,7 +94,7 @@ func (s *Server) prepareRepeats(r *http.Request, who *caller, o *op, in any, bod
 
 // tolerate applies ifExists or ifNotExists.
 func (o *op) tolerate(r *http.Request) {
-	removes, object := o.repeats.Removes, o.removedObject(r)
+	removes, object := o.repeats().Removes, o.removedObject(r)
 	run, command, flag := o.run, o.command, "--if-not-exists"
 	if removes {
 		flag = "--if-exists"
@@ -126,18 +126,18 @@ func (o *op) tolerate(r *http.Request) {
 
 // removedObject returns the object that the parameters of r's path name, if o removes one of a known kind.
 func (o *op) removedObject(r *http.Request) admin.Object {
-	if !o.repeats.Removes {
+	if !o.repeats().Removes {
 		return admin.Object{}
 	}
 	var names []string
-	for _, p := range pathParameter.FindAllString(o.path, -1) {
+	for _, p := range pathParameter().FindAllString(o.path, -1) {
 		names = append(names, r.PathValue(strings.Trim(p, "{}")))
 	}
 	separator := "@"
-	if o.repeats.Part {
+	if o.repeats().Part {
 		separator = "/"
 	}
-	return admin.Object{Kind: o.repeats.Kind, Name: strings.Join(names, separator)}
+	return admin.Object{Kind: o.repeats().Kind, Name: strings.Join(names, separator)}
 }
 
 // isPermanent reports whether a request for a removal allows no undelete.

@@ -5,9 +5,9 @@ package build
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"runtime/debug"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/meta/state"
 )
 
@@ -19,7 +19,7 @@ const Release = "1.3.0-dev"
 var stamped string
 
 // ofCommit matches the end of the pseudo-version that Go gives an untagged commit.
-var ofCommit = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})$`)
+var ofCommit = lazy.Regexp(`[-.]\d{14}-([0-9a-f]{12})$`)
 
 // Version returns the release, commit and state version of this binary.
 func Version() string {
@@ -50,7 +50,7 @@ func commitOf(info *debug.BuildInfo) string {
 	if commit != "" || info.Main.Version == "(devel)" {
 		return commit
 	}
-	if m := ofCommit.FindStringSubmatch(info.Main.Version); m != nil {
+	if m := ofCommit().FindStringSubmatch(info.Main.Version); m != nil {
 		return m[1]
 	}
 	return info.Main.Version

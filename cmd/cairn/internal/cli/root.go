@@ -50,7 +50,12 @@ func Report(err error) int {
 }
 
 // RootCommand returns a new command tree.
-func RootCommand() *cobra.Command {
+func RootCommand() *cobra.Command { return newRoot("") }
+
+// RootFor returns as much of the tree as a command line needs. Building all of it takes longer than most commands.
+func RootFor(args []string) *cobra.Command { return newRoot(branchOf(args)) }
+
+func newRoot(only string) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "cairn",
 		Short: "Distributed block storage for virtual machines",
@@ -78,7 +83,7 @@ Get started:
 			c.PreferDir()
 		}
 	}
-	addCommands(c, root)
+	addCommands(c, root, only)
 	root.SetHelpFunc(printHelp)
 	command.Walk(root, respellExamples)
 	addSynonyms(root)

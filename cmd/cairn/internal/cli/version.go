@@ -27,9 +27,12 @@ func versionCommand() *cobra.Command {
 	return out.On(cmd)
 }
 
+// manualName is the command that describes all others.
+const manualName = "manual"
+
 func manualCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "manual DIRECTORY", Short: "Generate man pages for all commands", Args: cobra.ExactArgs(1),
+		Use: manualName + " DIRECTORY", Short: "Generate man pages for all commands", Args: cobra.ExactArgs(1),
 		Long: "Generate man pages for all commands in a directory, for example for \"man cairn-volume-create\". The\n" +
 			"packages already include them.",
 		Example: "  cairn manual ~/.local/share/man/man1",

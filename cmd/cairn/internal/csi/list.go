@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -14,6 +13,7 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -39,12 +39,12 @@ func (d *driver) volumes(ctx context.Context, want func(*pb.Volume) bool) (out [
 // position returns a token that sorts like a volume's and a layer's ids.
 func position(volume uint64, layer uint32) string { return fmt.Sprintf("%016x%08x", volume, layer) }
 
-var validToken = regexp.MustCompile(`^([0-9a-f]{24})?$`)
+var validToken = lazy.Regexp(`^([0-9a-f]{24})?$`)
 
 // page returns one page of a list. A token is the position of an entry, not an index, so deletions
 // between two pages do not make a listing skip other entries.
 func page[T any](all []T, at func(T) string, from string, most int32) (part []T, next string, err error) {
-	if !validToken.MatchString(from) {
+	if !validToken().MatchString(from) {
 		return nil, "", gstatus.Errorf(codes.Aborted, "invalid starting token %q: restart the listing", from)
 	}
 	if most < 0 {

@@ -11,12 +11,12 @@ package csi
 import (
 	"context"
 	"errors"
-	"regexp"
 	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -64,7 +64,7 @@ type inventory struct {
 	cloned  map[volumeops.SnapshotKey]bool // the snapshots that have clones, deleted or not
 }
 
-var madeByDriver = regexp.MustCompile(`^` + prefix + `[0-9a-f]{40}$`)
+var madeByDriver = lazy.Regexp(`^` + prefix + `[0-9a-f]{40}$`)
 
 func (d *driver) takeInventory(ctx context.Context) (*inventory, error) {
 	cluster, err := d.clusterID(ctx)
@@ -80,7 +80,7 @@ func (d *driver) takeInventory(ctx context.Context) (*inventory, error) {
 			return nil
 		}
 		x.clones[v.Origin.GetVolumeId()]++
-		if v.RestoredUnixNs == 0 && (v.Tags[nameTag] != "" || abandoned(v) || madeByDriver.MatchString(v.Name) || slices.ContainsFunc(v.Layers, isBase)) {
+		if v.RestoredUnixNs == 0 && (v.Tags[nameTag] != "" || abandoned(v) || madeByDriver().MatchString(v.Name) || slices.ContainsFunc(v.Layers, isBase)) {
 			x.volumes = append(x.volumes, v)
 		}
 		return nil
@@ -107,7 +107,7 @@ func (d *driver) sweep(ctx context.Context, old time.Time) error {
 }
 
 func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, oldUnixNs int64) error {
-	unfinished := madeByDriver.MatchString(v.Name) && v.Origin != nil && len(v.Tags) == 0 && len(v.Layers) == 0 &&
+	unfinished := madeByDriver().MatchString(v.Name) && v.Origin != nil && len(v.Tags) == 0 && len(v.Layers) == 0 &&
 		v.WriterHost == "" && (v.ChunkCount == 0 || v.WrappedBy != "" && v.ChunkCount == 1 || v.Parting) && v.CreatedUnixNs < oldUnixNs
 	if unfinished { // either this succeeds, or a late CreateVolume does
 		if err := volumeops.Volumes(d.s).Update(ctx, volumeops.UpdateVolume{Name: byID(v), IfTags: map[string]string{nameTag: ""}, SetTags: deletedNow()}); err != nil {

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"regexp"
 	"slices"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -81,12 +81,12 @@ func (d *driver) segments(ctx context.Context, account string) (map[string]strin
 	return segments, err
 }
 
-var validLabel = regexp.MustCompile(`^[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$`)
+var validLabel = lazy.Regexp(`^[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$`)
 
 // labelValue returns the value to report for a topology key. A label that the node already has must
 // keep its value, or kubelet refuses to register the driver.
 func labelValue(current, actual string) string {
-	if !validLabel.MatchString(actual) {
+	if !validLabel().MatchString(actual) {
 		actual = "none"
 	}
 	return cmp.Or(current, actual)

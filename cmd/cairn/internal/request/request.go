@@ -37,10 +37,10 @@ import (
 	"cmp"
 	"iter"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -118,8 +118,8 @@ func Decode(r any, decode func() error) error {
 }
 
 var (
-	flagName    = regexp.MustCompile("`[^`]*`|" + `"[^"]*"|\B--[a-z][a-z0-9-]*`)
-	unitExample = regexp.MustCompile(`,? such as \+?\d[\w.]*((,| or) \d[\w.]*)*`)
+	flagName    = lazy.Regexp("`[^`]*`|" + `"[^"]*"|\B--[a-z][a-z0-9-]*`)
+	unitExample = lazy.Regexp(`,? such as \+?\d[\w.]*((,| or) \d[\w.]*)*`)
 )
 
 // Describe returns the description of a field of the request type t for the API. It has the names of fields in place
@@ -131,7 +131,7 @@ func Describe(t reflect.Type, field string) string {
 			continue
 		}
 		if text = o.Tag.Get("doc"); o.Has("size", "rate", "seconds", "ms") {
-			text = unitExample.ReplaceAllString(text, "")
+			text = unitExample().ReplaceAllString(text, "")
 		}
 		if value := cmp.Or(o.Tag.Get("default"), o.Tag.Get("shown")); !slices.Contains([]string{"", "0", "[]"}, value) {
 			text += " (default " + value + ")"
@@ -146,5 +146,5 @@ func FieldNames(t reflect.Type, text string) string {
 	for o := range Options(reflect.New(t).Interface()) {
 		names["--"+o.Flag] = o.APIName()
 	}
-	return flagName.ReplaceAllStringFunc(text, func(flag string) string { return cmp.Or(names[flag], flag) })
+	return flagName().ReplaceAllStringFunc(text, func(flag string) string { return cmp.Or(names[flag], flag) })
 }

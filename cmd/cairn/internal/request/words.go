@@ -5,7 +5,6 @@ package request
 import (
 	"fmt"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -13,9 +12,10 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
-var placeholder = regexp.MustCompile(`@?\{\w+\}`)
+var placeholder = lazy.Regexp(`@?\{\w+\}`)
 
 // Words returns the words of template, followed by the flags of the options of *r that are given. In template, {Name}
 // stands for the field of that name, and gives several words for a slice. An empty field is left out, with the @ before it.
@@ -26,7 +26,7 @@ func Words(template string, r any) (line []string) {
 			line = append(line, texts(f)...)
 			continue
 		}
-		word = placeholder.ReplaceAllStringFunc(word, func(name string) string {
+		word = placeholder().ReplaceAllStringFunc(word, func(name string) string {
 			if f := v.FieldByName(strings.Trim(name, "@{}")); !f.IsZero() {
 				return name[:strings.IndexByte(name, '{')] + texts(f)[0]
 			}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/sizes"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -131,7 +131,7 @@ func SignedVar(f *pflag.FlagSet, d *time.Duration, name string, usage string) {
 }
 
 // spanPart matches one number with its unit.
-var spanPart = regexp.MustCompile(`^([0-9]+(?:\.[0-9]*)?|\.[0-9]+) ?([a-zµμ]+) ?`)
+var spanPart = lazy.Regexp(`^([0-9]+(?:\.[0-9]*)?|\.[0-9]+) ?([a-zµμ]+) ?`)
 
 // spanUnits maps each unit to a multiple of one that time.ParseDuration knows.
 var spanUnits = map[string]struct {
@@ -159,7 +159,7 @@ func ParseSpan(text string) (time.Duration, error) {
 	}
 	sum := time.Duration(0)
 	for first := true; first || rest != ""; first = false {
-		m := spanPart.FindStringSubmatch(rest)
+		m := spanPart().FindStringSubmatch(rest)
 		if m == nil {
 			return 0, wrong
 		}

@@ -8,13 +8,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -53,7 +53,7 @@ func parseLocation(repo string) (string, error) {
 	case isURL:
 		return "", status.Errorf(status.Invalid, "%s is not a valid backup repository: specify a directory, or s3://BUCKET[/PREFIX] with the endpoint in AWS_ENDPOINT_URL", repo)
 	}
-	if remotePath.MatchString(repo) {
+	if remotePath().MatchString(repo) {
 		if _, err := os.Stat(repo); err != nil {
 			return "", status.Errorf(status.Invalid, "%s looks like a directory on another machine: mount it and specify the mount point; for a local "+
 				"directory of that name, use ./%[1]s", repo)
@@ -63,7 +63,7 @@ func parseLocation(repo string) (string, error) {
 }
 
 // remotePath matches the HOST:PATH syntax of scp and rsync.
-var remotePath = regexp.MustCompile(`^[^/:]+:`)
+var remotePath = lazy.Regexp(`^[^/:]+:`)
 
 // OpenRepo opens a backup repository, and creates it if create is set.
 func OpenRepo(ctx context.Context, repo string, create bool, p *backup.Passphrase) (*backup.Repo, error) {

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
@@ -54,10 +54,10 @@ type Demote struct {
 // loanPatience is how long a demotion waits for a backup to return a volume.
 const loanPatience = time.Minute
 
-var clusterIDForm = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
+var clusterIDForm = lazy.Regexp(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
 
 func checkClusterID(id string) error {
-	if id == "" || clusterIDForm.MatchString(id) {
+	if id == "" || clusterIDForm().MatchString(id) {
 		return nil
 	}
 	return status.Errorf(status.Invalid, "%.64q is not a valid id of a cluster: `cairn standby ls` in that cluster shows its id", id)

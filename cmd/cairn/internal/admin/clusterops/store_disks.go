@@ -7,7 +7,6 @@ import (
 	"context"
 	"encoding/hex"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/lazy"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -261,7 +261,7 @@ func (s StoreService) removedText(ctx context.Context, gone StoreDisk) string {
 }
 
 // driveName matches the paths of drives, but not those of logical volumes or RAID arrays.
-var driveName = regexp.MustCompile(`^/dev/((s|v|xv)d[a-z]+|nvme\d+n\d+|loop\d+|disk/by-path/.+|disk/by-id/(ata|nvme|scsi|usb|virtio|wwn)-.+)$`)
+var driveName = lazy.Regexp(`^/dev/((s|v|xv)d[a-z]+|nvme\d+n\d+|loop\d+|disk/by-path/.+|disk/by-id/(ata|nvme|scsi|usb|virtio|wwn)-.+)$`)
 
 // removalAdvice calls a disk safe to remove only if nothing else is on it.
 func removalAdvice(gone health.Disk, h health.Host) string {
@@ -280,7 +280,7 @@ func removalAdvice(gone health.Disk, h health.Host) string {
 			}
 		}
 	}
-	if !driveName.MatchString(gone.Path) || strings.Contains(gone.Path, "-part") {
+	if !driveName().MatchString(gone.Path) || strings.Contains(gone.Path, "-part") {
 		return "host " + h.Name + " no longer uses " + gone.Label() + "; its drive may hold other data"
 	}
 	return "its disk on host " + h.Name + " is safe to remove: " + gone.Label()

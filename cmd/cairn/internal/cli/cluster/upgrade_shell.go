@@ -9,16 +9,16 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // plainAddress matches addresses that are safe anywhere in a shell command. Hosts report their own.
-var plainAddress = regexp.MustCompile(`^[a-z0-9:][a-z0-9:._%-]*$`)
+var plainAddress = lazy.Regexp(`^[a-z0-9:][a-z0-9:._%-]*$`)
 
 // shellCommand returns a function that runs line for a machine, or nil if line is empty.
 func shellCommand(line string) func(context.Context, string) error {
@@ -26,7 +26,7 @@ func shellCommand(line string) func(context.Context, string) error {
 		return nil
 	}
 	return func(ctx context.Context, machine string) error {
-		if !plainAddress.MatchString(machine) {
+		if !plainAddress().MatchString(machine) {
 			return status.Errorf(status.Conflict, "%q is neither an IP address nor a host name: correct the machine's configuration", machine)
 		}
 		text := strings.ReplaceAll(line, machineWord, machine)

@@ -4,7 +4,6 @@ package command
 
 import (
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -13,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 // Bind gives cmd a flag for each field of *r that has the tag `flag`, except for the flags named, and returns cmd.
@@ -43,11 +43,11 @@ func Bind(cmd *cobra.Command, r any, except ...string) *cobra.Command {
 // FieldKey is the annotation of a flag from Bind that names its field.
 const FieldKey = "cairn.field"
 
-var furtherPair = regexp.MustCompile(`,\s*[A-Za-z][A-Za-z0-9._/-]*=`)
+var furtherPair = lazy.Regexp(`,\s*[A-Za-z][A-Za-z0-9._/-]*=`)
 
 // warnOfJoinedPairs reports a value that looks like several comma-separated pairs.
 func warnOfJoinedPairs(flag, text string) {
-	if name, value, _ := strings.Cut(text, "="); furtherPair.MatchString(value) {
+	if name, value, _ := strings.Cut(text, "="); furtherPair().MatchString(value) {
 		Say("%s %s has the whole text %s as its value; for several %[1]ss, give --%[1]s several times", flag, units.Shown(name), units.Shown(value))
 	}
 }

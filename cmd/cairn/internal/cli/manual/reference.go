@@ -5,11 +5,12 @@ package manual
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 // referenceWidth is the line length of the reference's paragraphs.
@@ -112,11 +113,11 @@ func description(text string) string {
 
 // codeInHelp matches what help texts write as plain text and Markdown as code: a quoted command
 // line, or a flag.
-var codeInHelp = regexp.MustCompile("`[^`]*`" + `|"cairn [^"]*"|\B--[a-z][a-z-]*`)
+var codeInHelp = lazy.Regexp("`[^`]*`" + `|"cairn [^"]*"|\B--[a-z][a-z-]*`)
 
 // prose converts one line of help to Markdown.
 func prose(line string) string {
-	return escape(codeInHelp.ReplaceAllStringFunc(line, func(code string) string { return "`" + strings.Trim(code, "\"`") + "`" }))
+	return escape(codeInHelp().ReplaceAllStringFunc(line, func(code string) string { return "`" + strings.Trim(code, "\"`") + "`" }))
 }
 
 func cell(text string) string { return strings.ReplaceAll(text, "|", `\|`) }

@@ -6,8 +6,9 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
+
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 // MakeDir creates the host's directory and its missing parents. If the NBD socket is meant for other
@@ -36,13 +37,13 @@ func (c *Host) MakeDir() error {
 
 // ownName matches the entries of a host's directory that the host or its fencing agent may create,
 // replace or delete, including temporary files and rotated logs.
-var ownName = regexp.MustCompile(`^(lock|name|gate|identity|devices|network|vm|(pages|seen)-\d+|clone-of-.*|.*\.(json|log|sock))(\.new|\.1)?$`)
+var ownName = lazy.Regexp(`^(lock|name|gate|identity|devices|network|vm|(pages|seen)-\d+|clone-of-.*|.*\.(json|log|sock))(\.new|\.1)?$`)
 
 // Reserves reports whether the host needs a path in its directory for itself, now or later.
 func (c *Host) Reserves(path string) bool {
 	rel, err := filepath.Rel(resolved(c.Dir), resolved(path))
 	first, _, _ := strings.Cut(rel, "/")
-	return err == nil && ownName.MatchString(first)
+	return err == nil && ownName().MatchString(first)
 }
 
 // resolved returns an absolute path without symbolic links, as far as it exists.

@@ -5,9 +5,9 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net/url"
-	"regexp"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/text"
 )
 
@@ -47,14 +47,14 @@ func (c *MetaNode) PublicURL() *url.URL {
 }
 
 // subPath matches the paths that need no escaping in a URL, a cookie or a page.
-var subPath = regexp.MustCompile(`^(/\w[\w.-]*)*$`)
+var subPath = lazy.Regexp(`^(/\w[\w.-]*)*$`)
 
 func (c *MetaNode) checkPublicURL() error {
 	switch path := c.PublicURL().EscapedPath(); {
 	case c.HTTPURL == "":
 	case !IsSecureURL(c.HTTPURL) || strings.ContainsAny(c.HTTPURL, "?#"):
 		return fmt.Errorf("http_url must be an address such as https://ops.example.com/cairn; http:// is allowed only on loopback")
-	case !subPath.MatchString(path):
+	case !subPath().MatchString(path):
 		return fmt.Errorf("the path of http_url, %q, may have only letters, digits, dots, hyphens and underscores between its slashes", path)
 	case strings.HasPrefix(path+"/", "/api/") || strings.HasPrefix(path+"/", "/assets/"):
 		return fmt.Errorf("the path of http_url cannot begin with /api or /assets, which the console uses itself: choose another")

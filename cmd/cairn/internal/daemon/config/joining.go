@@ -16,6 +16,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/docs/samples"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/netplane/keyring"
 )
 
@@ -76,9 +77,9 @@ type NewHost struct {
 }
 
 var (
-	nameLine  = regexp.MustCompile(`(?m)^(name *= *)"[^"]*"`)
-	dirLine   = regexp.MustCompile(`(?m)^(dir *= *)"[^"]*"`)
-	tokenLine = regexp.MustCompile(`(?m)^# (join_token = ).*$`)
+	nameLine  = lazy.Regexp(`(?m)^(name *= *)"[^"]*"`)
+	dirLine   = lazy.Regexp(`(?m)^(dir *= *)"[^"]*"`)
+	tokenLine = lazy.Regexp(`(?m)^# (join_token = ).*$`)
 )
 
 // Text returns the host's configuration: the sample, filled in.
@@ -93,11 +94,11 @@ func (n *NewHost) Text() (string, error) {
 	}
 	text, _, _ = strings.Cut(text, "\n[labels]")
 	set := func(line *regexp.Regexp, value string) { text = setLine(text, line, value) }
-	set(nameLine, strconv.Quote(n.Name))
-	set(clusterLine, strconv.Quote(n.Cluster))
-	set(dirLine, strconv.Quote(n.Dir))
+	set(nameLine(), strconv.Quote(n.Name))
+	set(clusterLine(), strconv.Quote(n.Cluster))
+	set(dirLine(), strconv.Quote(n.Dir))
 	text = WithMeta(text, n.Meta)
-	set(tokenLine, strconv.Quote(n.Token))
+	set(tokenLine(), strconv.Quote(n.Token))
 	text += "\n[labels]                    # failure domains, such as rack and zone\n"
 	for _, k := range slices.Sorted(maps.Keys(n.Labels)) {
 		text += fmt.Sprintf("%q = %q\n", k, n.Labels[k])
@@ -109,7 +110,7 @@ func (n *NewHost) Text() (string, error) {
 		text += thinStore(n.Store) + "\n"
 	}
 	for _, k := range n.Keys {
-		text += setLine(keySection(k.File), nameLine, strconv.Quote(k.Name))
+		text += setLine(keySection(k.File), nameLine(), strconv.Quote(k.Name))
 		if len(k.OldFiles) > 0 {
 			text += "old_files = " + quoteList(k.OldFiles) + "\n"
 		}

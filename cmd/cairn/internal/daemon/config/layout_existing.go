@@ -6,10 +6,10 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -39,7 +39,7 @@ func (l Layout) Written(dir string) ([]NewMachine, error) {
 			if err != nil {
 				return nil, conflict("is incomplete or for other machines (%v)", err)
 			}
-			has, want := varyingSettings.ReplaceAllString(string(b), ""), varyingSettings.ReplaceAllString(files[name], "")
+			has, want := varyingSettings().ReplaceAllString(string(b), ""), varyingSettings().ReplaceAllString(files[name], "")
 			if len(has) != len(want) || name != "volume.key" && has != want {
 				return nil, conflict("%s has other settings", filepath.Join(m.Address, name))
 			}
@@ -52,4 +52,4 @@ func (l Layout) Written(dir string) ([]NewMachine, error) {
 }
 
 // varyingSettings differ between runs. The store of a single machine depends on its free space.
-var varyingSettings = regexp.MustCompile(`(?m)^(first_keys|size) = ".+"`)
+var varyingSettings = lazy.Regexp(`(?m)^(first_keys|size) = ".+"`)

@@ -5,9 +5,9 @@ package config
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/text"
 )
 
@@ -28,7 +28,7 @@ func readTOML(path string) (string, error) {
 }
 
 // opaque matches a comment or a string, in which punctuation means nothing.
-var opaque = regexp.MustCompile(`^(?:#.*|(?s:"""(?:\\.|[^\\])*?"{3,}|'{3}.*?'{3,})|"(?:\\.|[^"\\\n])*"|'[^'\n]*')`)
+var opaque = lazy.Regexp(`^(?:#.*|(?s:"""(?:\\.|[^\\])*?"{3,}|'{3}.*?'{3,})|"(?:\\.|[^"\\\n])*"|'[^'\n]*')`)
 
 // place is a position in the tree of a document.
 type place struct {
@@ -43,7 +43,7 @@ func checkShape(doc string) error {
 	for i := 0; i < len(doc); i++ {
 		switch c := doc[i]; {
 		case c == '#' || c == '"' || c == '\'':
-			n := max(1, len(opaque.FindString(doc[i:])))
+			n := max(1, len(opaque().FindString(doc[i:])))
 			if c != '#' && n == 1 {
 				return nil // the parser stops at this unterminated string
 			} else if c != '#' && !at.inValue {

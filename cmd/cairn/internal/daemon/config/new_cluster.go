@@ -9,12 +9,12 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/docs/samples"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -45,7 +45,7 @@ func (l Layout) addresses() []string {
 	return append(slices.Clone(l.Hosts), l.Tiebreaker)
 }
 
-var machineName = regexp.MustCompile(`^\w[\w.-]*$`)
+var machineName = lazy.Regexp(`^\w[\w.-]*$`)
 
 func (l Layout) check() error {
 	switch {
@@ -65,7 +65,7 @@ func (l Layout) check() error {
 				return status.Errorf(status.Invalid, "the other machines cannot reach %s: give the machine's own address", m)
 			}
 			canonical, byLoopback[ip.IsLoopback()] = ip.String(), m
-		} else if !machineName.MatchString(m) || strings.Trim(m, "0123456789.") == "" {
+		} else if !machineName().MatchString(m) || strings.Trim(m, "0123456789.") == "" {
 			return status.Errorf(status.Invalid, "%q is not the address of a machine: give an IP address or a DNS name, without a port", m)
 		}
 		if seen[canonical] {
@@ -141,13 +141,13 @@ func (l Layout) files(m NewMachine, keys map[string]string, volumeKey string) (m
 			return nil, err
 		}
 		if len(l.Hosts) == 1 {
-			text = storeLine.ReplaceAllString(text, thinStore("/var/lib/cairn/host/store-1"))
+			text = storeLine().ReplaceAllString(text, thinStore("/var/lib/cairn/host/store-1"))
 		}
 		settings := fmt.Sprintf("cluster = %q\nfirst_keys = %q", l.Name, keys[daemon])
 		if m.Tiebreaker {
 			settings += "\n" + tiebreakerLine
 		}
-		files[file] = clusterLine.ReplaceAllLiteralString(text, settings)
+		files[file] = clusterLine().ReplaceAllLiteralString(text, settings)
 	}
 	if m.Host != "" {
 		files["host.toml"] += keySection(filepath.Join(SystemDir, "volume.key"))

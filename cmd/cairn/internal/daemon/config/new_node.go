@@ -10,6 +10,7 @@ import (
 	"github.com/BurntSushi/toml"
 
 	"github.com/cairnstore/cairn/docs/samples"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/meta/state"
 )
 
@@ -22,7 +23,7 @@ type NewNode struct {
 	Tiebreaker    bool
 }
 
-var idLine = regexp.MustCompile(`(?m)^(id *= *)"[^"]*"`)
+var idLine = lazy.Regexp(`(?m)^(id *= *)"[^"]*"`)
 
 // Render returns the node's configuration, checked and as text: the sample, filled in.
 func (n *NewNode) Render() (*MetaNode, string, error) {
@@ -32,7 +33,7 @@ func (n *NewNode) Render() (*MetaNode, string, error) {
 	}
 	_, text, _ := strings.Cut(string(b), "\n\n")
 	text = "# Configuration of a metadata node, written by `cairn meta join`.\n\n" + strings.ReplaceAll(text, "10.0.0.4:", net.JoinHostPort(n.Address, ""))
-	for line, value := range map[*regexp.Regexp]string{idLine: n.Name, clusterLine: n.Cluster, dirLine: n.Dir, tokenLine: n.Token} {
+	for line, value := range map[*regexp.Regexp]string{idLine(): n.Name, clusterLine(): n.Cluster, dirLine(): n.Dir, tokenLine(): n.Token} {
 		text = setLine(text, line, strconv.Quote(value))
 	}
 	text += "log_format = \"json\"\n"

@@ -10,11 +10,12 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-var dnsName = regexp.MustCompile(`^([a-zA-Z0-9][a-zA-Z0-9-]*\.)*[a-zA-Z][a-zA-Z0-9-]*$`)
+var dnsName = lazy.Regexp(`^([a-zA-Z0-9][a-zA-Z0-9-]*\.)*[a-zA-Z][a-zA-Z0-9-]*$`)
 
 // MachineAddress checks an IP address or host name at which other machines are to reach this one,
 // and returns its usual spelling.
@@ -23,7 +24,7 @@ func MachineAddress(address string) (string, error) {
 	switch {
 	case err == nil && !ip.IsUnspecified() && !ip.IsMulticast():
 		return ip.String(), nil
-	case dnsName.MatchString(address):
+	case dnsName().MatchString(address):
 		return address, nil
 	}
 	return "", status.Errorf(status.Invalid, "%q is not the address of a machine: give one IP address or host name, without a port", address)
@@ -62,18 +63,18 @@ func MovesTo(address string, host *Host, node *MetaNode) Moves {
 	return m
 }
 
-var addressWord = regexp.MustCompile(`[^\s"',]+`)
+var addressWord = lazy.Regexp(`[^\s"',]+`)
 
 // Apply replaces the addresses in a text.
 func (m Moves) Apply(text string) string {
-	return addressWord.ReplaceAllStringFunc(text, func(word string) string { return cmp.Or(m[word], word) })
+	return addressWord().ReplaceAllStringFunc(text, func(word string) string { return cmp.Or(m[word], word) })
 }
 
-var metaList = regexp.MustCompile(`(?m)^([ \t]*meta[ \t]*=[ \t]*)\[(?:"[^"]*"|'[^']*'|#.*|[\s,])*\]`)
+var metaList = lazy.Regexp(`(?m)^([ \t]*meta[ \t]*=[ \t]*)\[(?:"[^"]*"|'[^']*'|#.*|[\s,])*\]`)
 
 // WithMeta replaces the list of metadata nodes in the text of a host's configuration.
 func WithMeta(text string, addrs []string) string {
-	return setLine(text, metaList, quoteList(addrs))
+	return setLine(text, metaList(), quoteList(addrs))
 }
 
 // quoteList returns a TOML array of strings.

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -18,10 +18,10 @@ import (
 var SampleMachines = []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}
 
 // ownLines matches the settings that identify a machine and its addresses.
-var ownLines = regexp.MustCompile(`(?m)^(id|name|api|raft|metrics|http|data|control|guard)( *= *").*$`)
+var ownLines = lazy.Regexp(`(?m)^(id|name|api|raft|metrics|http|data|control|guard)( *= *").*$`)
 
 // of23 matches the parts of a sample that concern only the second and third machine.
-var of23 = regexp.MustCompile(`(?s) *- \{url: "https://10\.0\.0\.[23]:[^\n]*\n|, "10\.0\.0\.[23]:\d+"|\[\[peer\]\]\nid *= "meta-[23]"\n[^[]*|# The same file on all three machines.*?\.\n`)
+var of23 = lazy.Regexp(`(?s) *- \{url: "https://10\.0\.0\.[23]:[^\n]*\n|, "10\.0\.0\.[23]:\d+"|\[\[peer\]\]\nid *= "meta-[23]"\n[^[]*|# The same file on all three machines.*?\.\n`)
 
 // metaNodesOf returns those machines of a new cluster that run a metadata node. Two nodes would be
 // less available than one.
@@ -46,19 +46,19 @@ func ForMachine(sample string, machines []string, this string) (string, error) {
 	switch {
 	case !strings.Contains(sample, SampleMachines[0]+":"):
 		return "", status.Errorf(status.Invalid, "this sample does not depend on the %d machines: omit --machines and --this", len(SampleMachines))
-	case len(nodes) < len(machines) && !clusterLine.MatchString(sample) && !strings.Contains(sample, "http_sd_configs"):
+	case len(nodes) < len(machines) && !clusterLine().MatchString(sample) && !strings.Contains(sample, "http_sd_configs"):
 		return "", status.Errorf(status.Invalid, "this sample is for one machine or for %d machines: add the others to it yourself", len(SampleMachines))
 	case n >= len(nodes) && strings.Contains(sample, "[[peer]]"):
 		return "", status.Errorf(status.Invalid, "%s needs only a host.toml: the metadata is on %s", this, strings.Join(nodes, ", "))
 	case len(nodes) == 1:
-		sample = of23.ReplaceAllString(sample, "")
+		sample = of23().ReplaceAllString(sample, "")
 	}
 	var to []string
 	for i, m := range nodes {
 		to = append(to, SampleMachines[i]+":", withColon(m))
 	}
 	own, others, _ := strings.Cut(strings.NewReplacer(to...).Replace(sample), "\n[")
-	own = ownLines.ReplaceAllStringFunc(own,
+	own = ownLines().ReplaceAllStringFunc(own,
 		strings.NewReplacer(`"`+withColon(machines[0]), `"`+withColon(machines[n]), `-1"`, fmt.Sprintf(`-%d"`, n+1)).Replace)
 	if others != "" {
 		own += "\n[" + others
@@ -76,10 +76,10 @@ file = %q
 }
 
 // clusterLine matches the cluster's name in a sample.
-var clusterLine = regexp.MustCompile(`(?m)^(cluster *= *)"[^"]*".*$`)
+var clusterLine = lazy.Regexp(`(?m)^(cluster *= *)"[^"]*".*$`)
 
 // storeLine matches the store's size in a sample.
-var storeLine = regexp.MustCompile(`(?m)^size *= *"500G".*$`)
+var storeLine = lazy.Regexp(`(?m)^size *= *"500G".*$`)
 
 // thinStore returns the settings of a thin store file that may fill most of its disk's free space.
 func thinStore(path string) string {

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -17,6 +16,7 @@ import (
 	"github.com/BurntSushi/toml"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -115,7 +115,7 @@ func editStoreFile(file, path string, s *Store) error {
 }
 
 // storeTable matches a [[store]] table up to its last setting.
-var storeTable = regexp.MustCompile(`(?m)^[ \t]*\[\[\s*store\s*\]\].*\n((\s*#.*\n)*\s*[^\s#\[].*\n)*`)
+var storeTable = lazy.Regexp(`(?m)^[ \t]*\[\[\s*store\s*\]\].*\n((\s*#.*\n)*\s*[^\s#\[].*\n)*`)
 
 // editStoreText changes only the lines of one table, so that comments stay. If that does not give the
 // intended settings, as with inline tables, it writes all settings anew.
@@ -134,7 +134,7 @@ func editStoreText(old, path string, s *Store) (string, error) {
 	old = strings.TrimRight(old, "\n") + "\n"
 	table := tablesText(withStore(nil, path, s))
 	edited := old + "\n" + table
-	if i, at := indexOfStore(stores, path), storeTable.FindAllStringIndex(old, -1); i >= 0 && i < len(at) {
+	if i, at := indexOfStore(stores, path), storeTable().FindAllStringIndex(old, -1); i >= 0 && i < len(at) {
 		edited = old[:at[i][0]] + table + old[at[i][1]:]
 	}
 	if r, got, err := splitStores(edited); err == nil && reflect.DeepEqual(r, rest) && tablesText(got) == tablesText(wanted) {

@@ -6,11 +6,11 @@ import (
 	"cmp"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -27,7 +27,7 @@ const (
 )
 
 // notADisk matches memory, optical and floppy drives, and the devices of cairn's own volumes.
-var notADisk = regexp.MustCompile(`^/dev/(z?ram|sr|fd|nbd|ublkb)\d`)
+var notADisk = lazy.Regexp(`^/dev/(z?ram|sr|fd|nbd|ublkb)\d`)
 
 // blockDevice has no state as long as only its content can tell.
 type blockDevice struct {
@@ -61,7 +61,7 @@ func blockDevices(root string) (all []blockDevice, err error) {
 		}
 		sectors, _ := strconv.ParseUint(attribute(dir, "size", 0), 10, 64) // likewise
 		drives := collect(nil, dir)
-		if sectors == 0 || attribute(dir, "hidden", 0) == "1" || slices.ContainsFunc(drives, func(d Drive) bool { return notADisk.MatchString(d.Device) }) {
+		if sectors == 0 || attribute(dir, "hidden", 0) == "1" || slices.ContainsFunc(drives, func(d Drive) bool { return notADisk().MatchString(d.Device) }) {
 			continue
 		}
 		node := nodeOf(root, dir)

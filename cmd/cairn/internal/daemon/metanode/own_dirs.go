@@ -11,13 +11,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -39,7 +39,7 @@ func absolute(path string) string {
 }
 
 // ownName matches what nodes create in their directories, and what is commonly found beside it.
-var ownName = regexp.MustCompile(`^(lock|raft\.db|state|snapshots|backups|identity|superseded|cluster-id|ticket|history\.gz|lost\+found|(key|next|http)\.pem|.*\.(json|log|before-join))(\..*)?$`)
+var ownName = lazy.Regexp(`^(lock|raft\.db|state|snapshots|backups|identity|superseded|cluster-id|ticket|history\.gz|lost\+found|(key|next|http)\.pem|.*\.(json|log|before-join))(\..*)?$`)
 
 // adopt gives the account those of the node's directories that it does not have yet. An error
 // says why the node must stay root. It does not depend on anything that the account can change.
@@ -150,7 +150,7 @@ func (a account) checkNames(dir string) error {
 	}
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if !ownName.MatchString(e.Name()) || e.Type()&fs.ModeSymlink != 0 {
+		if !ownName().MatchString(e.Name()) || e.Type()&fs.ModeSymlink != 0 {
 			return fmt.Errorf("%s is a link or not a file of the node, which needs its directory for itself", filepath.Join(dir, e.Name()))
 		}
 	}

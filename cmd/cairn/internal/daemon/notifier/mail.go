@@ -13,7 +13,6 @@ import (
 	"net/netip"
 	"net/textproto"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -24,6 +23,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -183,12 +183,12 @@ func openSMTP(ctx context.Context, t *pb.NotifyTarget, s secrets, conf *tls.Conf
 	return c, err
 }
 
-var qualifiedName = regexp.MustCompile(`^(?i)([a-z0-9][a-z0-9-]*\.)+[a-z][a-z0-9-]*$`)
+var qualifiedName = lazy.Regexp(`^(?i)([a-z0-9][a-z0-9-]*\.)+[a-z][a-z0-9-]*$`)
 
 // helloName returns a fully qualified name or an address literal, as RFC 5321 requires for EHLO.
 func helloName(host string, local netip.Addr) string {
 	switch local = local.Unmap().WithZone(""); {
-	case qualifiedName.MatchString(host) && !strings.HasSuffix(host, ".localdomain"):
+	case qualifiedName().MatchString(host) && !strings.HasSuffix(host, ".localdomain"):
 		return host
 	case local.Is6():
 		return "[IPv6:" + local.String() + "]"

@@ -12,19 +12,19 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"regexp"
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
+	"github.com/cairnstore/cairn/internal/lazy"
 )
 
 const maxReasonBytes = 16 << 10 // read from a refusal; far more than is shown, so that no secret is cut before it is hidden
 
 // The paths of the services that need their own format. Their host names vary with the region, and with proxies.
 var (
-	discordPath    = regexp.MustCompile(`^/api(/v\d+)?/webhooks/\d{17,20}/[^/]+/?$`)
-	googleChatPath = regexp.MustCompile(`^/v1/spaces/[^/]+/messages$`)
-	teamsPath      = regexp.MustCompile(`/workflows/[^/]+/triggers/[^/]+/paths/invoke/?$`)
+	discordPath    = lazy.Regexp(`^/api(/v\d+)?/webhooks/\d{17,20}/[^/]+/?$`)
+	googleChatPath = lazy.Regexp(`^/v1/spaces/[^/]+/messages$`)
+	teamsPath      = lazy.Regexp(`/workflows/[^/]+/triggers/[^/]+/paths/invoke/?$`)
 )
 
 type object = map[string]any
@@ -39,14 +39,14 @@ func payload(u *url.URL, m notify.Message) any {
 		Attachments []object `json:"attachments,omitempty"`
 	}{Message: m, Title: m.Subject(), Text: m.Chat()}
 	switch {
-	case discordPath.MatchString(u.Path):
+	case discordPath().MatchString(u.Path):
 		query := u.Query()
 		query.Set("wait", "true") // otherwise Discord does not report a message that it drops
 		u.RawQuery = query.Encode()
 		return object{"content": all.Text, "allowed_mentions": object{"parse": []string{}}}
-	case googleChatPath.MatchString(u.Path): // it refuses unknown fields
+	case googleChatPath().MatchString(u.Path): // it refuses unknown fields
 		return object{"text": all.Text}
-	case teamsPath.MatchString(u.Path): // other Power Automate flows have such a path too, and use the usual fields
+	case teamsPath().MatchString(u.Path): // other Power Automate flows have such a path too, and use the usual fields
 		all.Type, all.Attachments = "message", []object{{"contentType": "application/vnd.microsoft.card.adaptive", "content": adaptiveCard(m)}}
 	}
 	return all

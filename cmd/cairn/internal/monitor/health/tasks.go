@@ -2,10 +2,10 @@ package health
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -44,7 +44,7 @@ func WorkOf(nodes []MetaNode) []Work {
 }
 
 // storeWork matches the description of a drain or rebuild. The nodes name its store only there.
-var storeWork = regexp.MustCompile(`^(?:drain|rebuild) of store ([0-9a-f]{8}) `)
+var storeWork = lazy.Regexp(`^(?:drain|rebuild) of store ([0-9a-f]{8}) `)
 
 // WithoutRemovedStores drops the running work of stores that no longer exist. The nodes notice a
 // removal only at their next sample.
@@ -56,7 +56,7 @@ func WithoutRemovedStores(all []Work, hosts []Host) []Work {
 		}
 	}
 	return slices.DeleteFunc(all, func(w Work) bool {
-		m := storeWork.FindStringSubmatch(w.What)
+		m := storeWork().FindStringSubmatch(w.What)
 		return w.State == "running" && m != nil && !exists[m[1]]
 	})
 }
@@ -64,7 +64,7 @@ func WithoutRemovedStores(all []Work, hosts []Host) []Work {
 // Summarized leaves out the running work of single stores if there is a total, which is more recent.
 func Summarized(all []Work) []Work {
 	total := slices.ContainsFunc(all, func(w Work) bool { return w.Total })
-	return slices.DeleteFunc(slices.Clone(all), func(w Work) bool { return total && w.State == "running" && storeWork.MatchString(w.What) })
+	return slices.DeleteFunc(slices.Clone(all), func(w Work) bool { return total && w.State == "running" && storeWork().MatchString(w.What) })
 }
 
 // RebuildTotal converts the metadata leader's sum of all rebuilds.

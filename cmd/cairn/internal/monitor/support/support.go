@@ -26,6 +26,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -181,18 +182,18 @@ func journal(ctx context.Context) ([]byte, error) {
 
 // secrets lists the patterns to redact, with their replacements.
 var secrets = []struct {
-	is   *regexp.Regexp
+	is   func() *regexp.Regexp
 	with string
 }{
-	{regexp.MustCompile(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*PRIVATE KEY-----|$)`), "(private key removed)"},
-	{regexp.MustCompile(`cairn-(join|keys|api)-[A-Za-z0-9_-]+`), "(cairn-$1 removed)"},
-	{regexp.MustCompile(`(?im)^(\s*"?[\w.-]*(token|secret|password|passphrase|first_keys|credential)[\w.-]*"?\s*[=:]\s*)\S.*$`), "$1(removed)"},
-	{regexp.MustCompile(`(?i)((token|secret|password|passphrase)=)("[^"]*"|\S+)`), "$1(removed)"},
-	{regexp.MustCompile(`cairn-key-1 [0-9a-fA-F]+`), "(encryption key removed)"},
-	{regexp.MustCompile(`(?i)(authorization"?[=:] *"?(bearer|basic) +)[^\s"]+`), "$1(removed)"},
-	{regexp.MustCompile(`://[^/\s"]+@`), "://(removed)@"},
-	{regexp.MustCompile(`(https?://[^\s"?]+\?)[^\s"\\]+`), "$1(removed)"}, // the query of a signed URL
-	{regexp.MustCompile(`(#login=)\S+`), "$1(removed)"},
+	{lazy.Regexp(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*PRIVATE KEY-----|$)`), "(private key removed)"},
+	{lazy.Regexp(`cairn-(join|keys|api)-[A-Za-z0-9_-]+`), "(cairn-$1 removed)"},
+	{lazy.Regexp(`(?im)^(\s*"?[\w.-]*(token|secret|password|passphrase|first_keys|credential)[\w.-]*"?\s*[=:]\s*)\S.*$`), "$1(removed)"},
+	{lazy.Regexp(`(?i)((token|secret|password|passphrase)=)("[^"]*"|\S+)`), "$1(removed)"},
+	{lazy.Regexp(`cairn-key-1 [0-9a-fA-F]+`), "(encryption key removed)"},
+	{lazy.Regexp(`(?i)(authorization"?[=:] *"?(bearer|basic) +)[^\s"]+`), "$1(removed)"},
+	{lazy.Regexp(`://[^/\s"]+@`), "://(removed)@"},
+	{lazy.Regexp(`(https?://[^\s"?]+\?)[^\s"\\]+`), "$1(removed)"}, // the query of a signed URL
+	{lazy.Regexp(`(#login=)\S+`), "$1(removed)"},
 }
 
 // Clean removes keys, tokens and passwords from a text.
@@ -201,7 +202,7 @@ func Clean(b []byte) []byte {
 		return []byte("(binary file omitted)\n")
 	}
 	for _, s := range secrets {
-		b = s.is.ReplaceAll(b, []byte(s.with))
+		b = s.is().ReplaceAll(b, []byte(s.with))
 	}
 	return b
 }
