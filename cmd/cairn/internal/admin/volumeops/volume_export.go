@@ -78,7 +78,8 @@ func (s VolumeService) exportTo(ctx context.Context, name string, f *os.File, de
 		if _, err := dev.ReadAt(buf, off); err != nil {
 			return err
 		}
-		return writePiece(f, buf, off)
+		_, err := copier.Sparse{To: f, Block: ids.BlockSize}.WriteAt(buf, off)
+		return err
 	})}.Run(ctx)
 	bar.Finish(err)
 	return err

@@ -287,7 +287,7 @@ func (s VolumeService) discardNow(ctx context.Context, name string) error {
 
 // writePiece writes the runs of blocks in buf that are not all zeros.
 func writePiece(dev io.WriterAt, buf []byte, off int64) error {
-	_, err := copier.Sparse{To: dev, Block: ids.BlockSize}.WriteAt(buf, off)
+	_, err := copier.Sparse{To: dev, Block: ids.BlockSize, Remote: true}.WriteAt(buf, off)
 	return err
 }
 
