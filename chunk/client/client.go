@@ -63,6 +63,9 @@ const (
 	// maxConnect is the timeout of the TCP handshake, which tries all paths repeatedly. A peer
 	// whose kernel has not responded by then is unreachable.
 	maxConnect = 500 * time.Millisecond
+	// maxUnread is how long the kernel keeps a connection whose server does not read, because it waits for a
+	// busy store. Pings detect a dead server much earlier.
+	maxUnread = time.Minute
 )
 
 // redialBackoff spaces the dials of a link.
@@ -116,6 +119,9 @@ func Dial(cfg Config, h Handler) Link {
 		if cfg.Dialer.TLS == nil { // only the peer's kernel has to respond
 			cfg.Dialer.Timeout = min(cfg.Attempt, maxConnect)
 		}
+	}
+	if cfg.Dialer.UserTimeout <= 0 {
+		cfg.Dialer.UserTimeout = maxUnread
 	}
 	if cfg.Watch == nil {
 		cfg.Watch = &Watch{Every: max(cfg.Ping, 0)}

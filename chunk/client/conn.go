@@ -192,7 +192,7 @@ func (c *conn) route(r *wire.Reply) error {
 		number = uint32(r.ID >> 32)
 	}
 	switch ch := c.channels[number]; {
-	case r.Kind == wire.Ping && r.ID == pingID, ch == nil && number <= c.opened:
+	case r.Kind == wire.Ping && r.ID == stream.PingID, ch == nil && number <= c.opened:
 	case ch != nil && c.divided && r.Kind == wire.Hello:
 		ch.end(&refusedError{r.Detail, ch.served})
 	case ch == nil || !ch.take(r):

@@ -9,14 +9,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/stream"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
 const (
-	pingID       = ^uint64(0) // request ID of the link's own pings
-	ticksPerPing = 3          // checks per ping interval
+	ticksPerPing = 3 // checks per ping interval
 	// restPings is the maximum number of ping intervals for which an idle connection relies on the
 	// pings of others. That is 30 s, less than the kernel's keepalive delay (link.Pinged).
 	restPings = 100
@@ -146,6 +146,6 @@ func (c *conn) ping() {
 		c.fail(fmt.Errorf("cannot send: %w", err))
 		return
 	}
-	c.out.Requests(&wire.Request{Kind: wire.Ping, ID: pingID})
+	c.out.Requests(&wire.Request{Kind: wire.Ping, ID: stream.PingID})
 	c.out.Flush()
 }

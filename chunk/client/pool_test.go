@@ -30,6 +30,8 @@ func newHungStore() *hungStore { return &hungStore{ids.NewStoreID(), make(chan h
 
 func (s *hungStore) ID() ids.StoreID { return s.id }
 
+func (s *hungStore) OldestOperation() time.Duration { return time.Hour }
+
 func (s *hungStore) Submit(reqs []*wire.Request, sink wire.Sink) {
 	for _, q := range reqs {
 		s.came <- hungRequest{q.ID, sink}
@@ -121,21 +123,25 @@ func TestHungStoreBlocksNoOtherLink(t *testing.T) {
 	}
 }
 
-// The server cannot skip a request for which it has no memory, so it ends that channel.
-func TestHungStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
-	noLeak(t)
-	hung, healthy := newHungStore(), newMemStore(false)
+func serveWithLittleMemory(t *testing.T, stores ...server.Store) (addr string) {
 	listener, err := link.Listen(link.Config{Addr: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := server.New(server.Config{Cluster: cluster, Stores: []server.Store{hung, healthy}, AllBytes: 3 << 20})
+	srv := server.New(server.Config{Cluster: cluster, Stores: stores, AllBytes: 3 << 20})
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = srv.Serve(listener) })
 	t.Cleanup(func() { _ = srv.Close(); wg.Wait() })
-	pool := &client.Pool{}
-	good, p := dialIn(t, pool, listener.Addr().String())
-	bad, q := dialIn(t, pool, listener.Addr().String())
+	return listener.Addr().String()
+}
+
+// The server cannot skip a request for which it has no memory, so it ends that channel.
+func TestHungStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
+	noLeak(t)
+	hung, healthy := newHungStore(), newMemStore(false)
+	addr, pool := serveWithLittleMemory(t, hung, healthy), &client.Pool{}
+	good, p := dialIn(t, pool, addr)
+	bad, q := dialIn(t, pool, addr)
 	p.want(t, "up 1")
 	q.want(t, "up 1")
 	bad.Send(1, append(hung.largeReads()[:3], &wire.Request{Kind: wire.Flush, ID: 3, Store: hung.id}))
@@ -152,6 +158,60 @@ func TestHungStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
 		} else if gen == 40 {
 			t.Fatal("the store is never reported as lost")
 		}
+	}
+}
+
+// busyStore is a hungStore whose disk works. It reports each look at that disk.
+type busyStore struct {
+	*hungStore
+	oldest time.Duration
+	looked chan struct{}
+}
+
+func (s busyStore) OldestOperation() time.Duration {
+	s.looked <- struct{}{}
+	return s.oldest
+}
+
+// The wait outlasts the timeouts of the client's pings, and of the data that fills its socket.
+func TestBusyStoreMakesItsLinkWaitAtTheMemoryLimit(t *testing.T) {
+	for name, c := range map[string]struct {
+		oldest time.Duration
+		shared bool
+	}{"long queue": {time.Millisecond, true}, "sync": {900 * time.Millisecond, true}, "long sync and no other store": {20 * time.Second, false}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			busy, other := busyStore{newHungStore(), c.oldest, make(chan struct{}, 1000)}, newMemStore(false)
+			addr, pool := serveWithLittleMemory(t, busy, other), &client.Pool{}
+			l, p := dialIn(t, pool, addr)
+			if p.want(t, "up 1"); c.shared {
+				l, p := dialIn(t, pool, addr)
+				p.want(t, "up 1")
+				write(t, l, p, 1, other.id, 0, 1)
+			}
+			const writes, blocks = 15, 256
+			var replied sync.WaitGroup
+			for id := range uint64(writes) {
+				replied.Add(1)
+				p.expect(id, func(*wire.Reply) { replied.Done() })
+				l.Send(1, []*wire.Request{{Kind: wire.Write, ID: id, Store: busy.id, Count: blocks, Sums: make([]uint32, blocks), Data: make([]byte, blocks*ids.BlockSize)}})
+			}
+			for range 20 {
+				select {
+				case <-busy.looked:
+				case event := <-p.events:
+					t.Fatal(event)
+				}
+			}
+			if len(busy.came) != 2 {
+				t.Errorf("%d requests are at the store, and 2 fit", len(busy.came))
+			}
+			for range writes {
+				r := busy.next(t)
+				r.sink.Replies([]*wire.Reply{{Kind: wire.Write, ID: r.id}})
+			}
+			wait(t, &replied)
+		})
 	}
 }
 

@@ -12,9 +12,15 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// stuckAfter is how long a silent store may keep a connection from serving other stores. It can do so only
-// while the server is at its limit of memory. Gateways exclude a replica after a second.
-const stuckAfter = 400 * time.Millisecond
+// At the server's limit of memory, a connection's reader waits for a store's reply, and so do the requests for
+// other stores behind it. It gives the store up only if that hangs.
+const (
+	lookEvery = 100 * time.Millisecond // at the store; each look also shows the client that the server is alive
+	// stuckAfter is the age of a disk operation that counts as a hang if the connection serves other stores.
+	// Gateways exclude the replica then, and would soon exclude those that wait behind it.
+	stuckAfter = time.Second
+	hungAfter  = 30 * time.Second // otherwise, as in `cairn status`; also for a store that is silent without such an operation
+)
 
 var errStuck = errors.New("the store does not reply, and the server has no memory for more requests")
 
@@ -103,10 +109,10 @@ func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
 	for c.why == nil && !c.fits(l, cost) {
 		if !c.channels {
 			c.freed.Wait()
-		} else if left := l.moved + stuckAfter - time.Since(c.s.start); left > 0 {
-			c.awaitReply(left)
-		} else {
+		} else if time.Since(c.s.start)-l.moved >= lookEvery && !c.keepWaiting(l) {
 			return errStuck
+		} else if c.why == nil && !c.fits(l, cost) {
+			c.awaitReply(lookEvery)
 		}
 	}
 	if c.why != nil {
@@ -115,6 +121,28 @@ func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
 	c.now = time.Since(c.s.start) // the wait is not this request's time at its store
 	c.slot(l, q, cost)
 	return nil
+}
+
+// keepWaiting reports whether a silent store is only busy. If so, it stands in for the replies to the client's
+// pings, which the reader cannot reach. It releases c.mu meanwhile.
+func (c *conn) keepWaiting(l *lane) bool {
+	silent := time.Since(c.s.start) - l.moved
+	c.mu.Unlock()
+	defer c.mu.Lock()
+	var oldest time.Duration
+	if d, ok := l.store.(Disk); ok {
+		oldest = d.OldestOperation()
+	}
+	if hangs(silent, oldest, len(c.lanes)) {
+		return false
+	}
+	c.out.Replies(&wire.Reply{Kind: wire.Ping, ID: stream.PingID})
+	c.out.Flush()
+	return true
+}
+
+func hangs(silent, oldest time.Duration, stores int) bool {
+	return max(silent, oldest) >= hungAfter || stores > 1 && oldest >= stuckAfter
 }
 
 // awaitReply is c.freed.Wait with a timeout.

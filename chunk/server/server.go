@@ -36,6 +36,12 @@ type Store interface {
 	Submit(reqs []*wire.Request, sink wire.Sink)
 }
 
+// Disk is implemented by a Store that can tell a hung disk from a long queue.
+type Disk interface {
+	// OldestOperation returns how long the disk has been working on its oldest operation.
+	OldestOperation() time.Duration
+}
+
 // Defaults of Config.
 const (
 	defaultMaxConns  = 4096

@@ -585,3 +585,18 @@ func TestFrozenReadOfMissingStoreIsUnavailable(t *testing.T) {
 		t.Fatalf("got %+v", rep)
 	}
 }
+
+func TestHangs(t *testing.T) {
+	for _, c := range []struct {
+		silent, oldest time.Duration
+		stores         int
+		want           bool
+	}{
+		{hungAfter - 1, stuckAfter - 1, 2, false}, {lookEvery, stuckAfter, 2, true},
+		{hungAfter - 1, hungAfter - 1, 1, false}, {lookEvery, hungAfter, 1, true}, {hungAfter, 0, 1, true},
+	} {
+		if hangs(c.silent, c.oldest, c.stores) != c.want {
+			t.Errorf("%+v", c)
+		}
+	}
+}

@@ -123,6 +123,9 @@ func (r *Reader) fit() {
 // will not read. A single request may exceed the window.
 const Window = 16 << 20
 
+// PingID is the request ID of a connection's own pings. A server that cannot read sends their replies unasked.
+const PingID = ^uint64(0)
+
 // Cost returns the server memory that a request takes while it is outstanding: its own size plus
 // the maximum size of its reply.
 func Cost(q *wire.Request) int {

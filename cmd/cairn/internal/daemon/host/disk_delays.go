@@ -9,11 +9,14 @@ import (
 	"math/bits"
 	"time"
 
+	chunkserver "github.com/cairnstore/cairn/chunk/server"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
+
+var _ chunkserver.Disk = (*hostStore)(nil)
 
 // diskPace says how a disk responds.
 type diskPace int32
