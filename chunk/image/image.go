@@ -153,8 +153,9 @@ type opener struct {
 	piped bool       // the source is a pipe or a socket
 	stop  context.CancelCauseFunc
 
-	unmarked  bool         // the source is a download whose end the server does not mark
-	expansion atomic.Int64 // bytes that may still be unpacked or converted
+	unmarked    bool         // the source is a download whose end the server does not mark
+	sourceBytes int64        // the size of the outermost file
+	expansion   atomic.Int64 // bytes that may still be unpacked or converted
 
 	named, required declaration // for the file at hand, by its name and by Format
 	around          string      // the formats that have been unpacked, as suffixes
@@ -191,6 +192,7 @@ func (o *opener) open(ctx context.Context) (*os.File, error) {
 			return nil, errors.Join(fmt.Errorf("cannot read the image: %w", ferr), f.Close())
 		}
 		if depth == 0 {
+			o.sourceBytes = size
 			o.expansion.Store(expansionMax(size))
 		}
 		form, ferr := o.choose(found, size)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"sync/atomic"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -28,6 +29,9 @@ const (
 	// member or a converted image cost nothing, and do not count.
 	expansionBase  = 64 << 30
 	expansionRatio = 40_000
+
+	forecastEvery = 256 << 20 // bytes of output
+	readAhead     = 4096      // bytes of input that are buffered for a decompressor
 )
 
 func expansionMax(sourceBytes int64) int64 {
@@ -42,20 +46,48 @@ func qemuImgLimits(fileBytes int64) processLimits {
 // expand counts bytes that have been unpacked or converted.
 func (o *opener) expand(n int64) error {
 	if o.expansion.Add(-n) < 0 {
-		return o.errLimit("expands to more than %s plus %d times its size", ids.FormatSize(expansionBase), expansionRatio)
+		return o.errExpansion()
 	}
 	return nil
 }
 
-// expanded counts the output of a decompressor, and fails once ctx is done.
-func (o *opener) expanded(ctx context.Context, r io.Reader) io.Reader {
+// packedInput is the input of a decompressor, which may read it on another goroutine.
+type packedInput struct {
+	r      io.Reader
+	unread atomic.Int64
+}
+
+func (in *packedInput) Read(p []byte) (int, error) {
+	n, err := in.r.Read(p)
+	in.unread.Add(-int64(n))
+	return n, err
+}
+
+// expanded counts the output of a decompressor, and fails once ctx is done. It also fails as soon as the rest
+// of in would exceed the limit at the rate of the last forecastEvery bytes, because reaching the limit takes
+// minutes. Zeros say nothing about the data that follows them. That data cannot be much larger than the source,
+// so the forecast leaves out twice its size, and never concerns the outermost level.
+func (o *opener) expanded(ctx context.Context, r io.Reader, in *packedInput) io.Reader {
+	output, before := 0, in.unread.Load()
 	return &contextReader{ctx, &stickyReader{read: func(p []byte) (int, error) {
 		n, err := r.Read(p)
 		if over := o.expand(int64(n)); over != nil {
 			return 0, over
 		}
+		if output += n; output >= forecastEvery {
+			unread := in.unread.Load()
+			rate := float64(output) / float64(before-unread+readAhead)
+			if rate*float64(unread-2*o.sourceBytes) > float64(o.expansion.Load()) {
+				return 0, o.errExpansion()
+			}
+			output, before = 0, unread
+		}
 		return n, err
 	}}}
+}
+
+func (o *opener) errExpansion() error {
+	return o.errLimit("expands to more than %s plus %d times its size", ids.FormatSize(expansionBase), expansionRatio)
 }
 
 func (o *opener) window() int {

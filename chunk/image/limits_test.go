@@ -4,6 +4,8 @@ import (
 	"archive/tar"
 	"archive/zip"
 	"bytes"
+	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -166,7 +168,49 @@ func TestLongCosts(t *testing.T) {
 	testenv.Long(t)
 	checkCosts(t, processLimits{memoryBytes: windowMax + 384<<20, cpuSeconds: 120}, false,
 		cost{"window.zst", zstdZeros(31, 3<<30), ""}, cost{"over.zst", zstdZeros(32, 1<<30), "more than 2 GiB of memory"},
-		cost{"blocks.xz", xzOfBlocks(xzBlocksMax, 20), ""}, cost{"zeros.zst.gz", gz(t, zstdZeros(17, 1<<40)), "expands to more than 64 GiB"})
+		cost{"blocks.xz", xzOfBlocks(xzBlocksMax, 20), ""},
+		cost{"blank.zst", zstdZeros(17, 70<<30), ""}, cost{"blank.zst.gz", gz(t, zstdZeros(17, 60<<30)), ""})
+}
+
+func TestNestedBombIsRefusedEarly(t *testing.T) {
+	f := newFolder(t)
+	gigabyte := bytes.Repeat(gz(t, make([]byte, 16<<20)), 64)
+	var declared bytes.Buffer
+	z := zip.NewWriter(&declared)
+	w, err := z.CreateRaw(&zip.FileHeader{Name: "d.raw", Method: zip.Deflate, CompressedSize64: 2, UncompressedSize64: 1 << 40})
+	if err == nil {
+		_, err = w.Write([]byte{3, 0}) // an empty block: the header must suffice
+	}
+	if err = errors.Join(err, z.Close()); err != nil {
+		t.Fatal(err)
+	}
+	data := make([]byte, 8<<20)
+	rand.Read(data)
+	const over = "expands to more than 64 GiB"
+	for _, c := range []cost{
+		{"d.raw.zst.gz", gz(t, zstdZeros(17, 1<<40)), over},
+		{"d.tgz", gz(t, tarOf(t, "d.raw.zst", string(zstdZeros(17, 1<<40)))), over},
+		{"late.raw.zst.gz", gz(t, slices.Concat(zstdOf(t, data[:64<<10]), zstdZeros(17, 1<<40))), over},
+		{"d.raw.gz.zst", zstdOf(t, bytes.Repeat(gigabyte, 100)), over},
+		{"d.zip.gz", gz(t, declared.Bytes()), over},
+		{"blank.raw.zst.gz", gz(t, zstdZeros(17, 1<<30)), ""},
+		{"sparse.raw.zst.gz", gz(t, slices.Concat(zstdZeros(17, 1<<30), zstdOf(t, data))), ""},
+	} {
+		f.write(c.name, c.content)
+		ctx, cancel := context.WithCancel(t.Context())
+		var unpacked int64
+		img, err := Open(ctx, Source{Path: f.at(c.name), Say: t.Logf, Busy: func(n int64) {
+			if unpacked += n; unpacked > 1200<<20 {
+				cancel()
+			}
+		}})
+		if cancel(); err == nil {
+			err = img.Close()
+		}
+		if (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) {
+			t.Errorf("%s: after %d MiB: %v", c.name, unpacked>>20, err)
+		}
+	}
 }
 
 func TestEveryDecompressorCountsItsOutput(t *testing.T) {

@@ -29,32 +29,38 @@ func (o *opener) unpack(ctx context.Context, f *os.File, form string) (*os.File,
 	fromStart := func() *bufio.Reader {
 		return bufio.NewReaderSize(&contextReader{ctx, io.NewSectionReader(f, 0, 1<<62)}, 1<<20)
 	}
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return nil, err
+	}
+	in := &packedInput{r: fromStart()}
+	in.unread.Store(size)
+	packed := bufio.NewReaderSize(in, readAhead)
 	var r io.Reader
-	var err error
 	switch form {
 	case "gzip":
-		r, err = gzip.NewReader(fromStart())
+		r, err = gzip.NewReader(packed)
 	case "bzip2":
-		r = bzip2.NewReader(fromStart())
+		r = bzip2.NewReader(packed)
 	case "xz":
 		if err = o.countXZBlocks(fromStart()); err == nil {
-			r, err = xz.ReaderConfig{DictCap: o.window()}.NewReader(fromStart())
+			r, err = xz.ReaderConfig{DictCap: o.window()}.NewReader(packed)
 		}
 	case "zstd": // a frame of a single segment has no window, so it needs the second option
-		z, zerr := zstd.NewReader(fromStart(), zstd.WithDecoderMaxWindow(uint64(o.window())), zstd.WithDecoderMaxMemory(uint64(o.window())))
+		z, zerr := zstd.NewReader(packed, zstd.WithDecoderMaxWindow(uint64(o.window())), zstd.WithDecoderMaxMemory(uint64(o.window())))
 		if zerr == nil {
 			defer z.Close()
 		}
 		r, err = z, zerr
 	case "zip":
-		return o.unzip(ctx, f)
+		return o.unzip(ctx, f, size)
 	case "tar":
-		return o.members(ctx, "tar xf", o.tarMembers(fromStart()))
+		return o.members(ctx, "tar xf", o.tarMembers(in.r))
 	}
 	if err != nil {
 		return nil, o.readError(ctx, err)
 	}
-	return o.decompress(ctx, o.expanded(ctx, r))
+	return o.decompress(ctx, o.expanded(ctx, r, in))
 }
 
 // padded are the errors for bytes that follow a complete stream. bsdtar pads what it writes to a pipe.

@@ -38,14 +38,10 @@ func (z *zipFile) ReadAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
-func (o *opener) unzip(ctx context.Context, f *os.File) (*os.File, error) {
-	end, err := f.Seek(0, io.SeekEnd)
-	if err != nil {
-		return nil, err
-	}
+func (o *opener) unzip(ctx context.Context, f *os.File, size int64) (*os.File, error) {
 	const endRecords = 128 << 10 // with the comment
 	file := &zipFile{o, f, zipDirectoryMax + endRecords}
-	z, err := zip.NewReader(file, end)
+	z, err := zip.NewReader(file, size)
 	if err != nil {
 		return nil, o.readError(ctx, err)
 	}
@@ -63,12 +59,15 @@ func (o *opener) unzip(ctx context.Context, f *os.File) (*os.File, error) {
 			return member{name: m.Name}, nil
 		}
 		return member{m.Name, m.UncompressedSize64, func(w *sparse) error {
+			if err := o.expand(int64(m.UncompressedSize64)); err != nil { // archive/zip delivers no more
+				return err
+			}
 			r, err := m.Open()
 			if errors.Is(err, zip.ErrAlgorithm) { // such as Deflate64, which Windows uses for large files
 				return o.errNeedsUnzip("uses an unsupported compression method")
 			}
 			if err == nil {
-				_, err = io.CopyBuffer(w, o.expanded(ctx, r), make([]byte, 1<<20))
+				_, err = io.CopyBuffer(w, &contextReader{ctx, r}, make([]byte, 1<<20))
 			}
 			return err
 		}}, nil
