@@ -109,7 +109,7 @@ func (d *deviceService) absent(name string) bool {
 	return !device.MayBeAttached(d.folder, name)
 }
 
-// list merges the service's volumes with the kernel's NBD devices.
+// list merges the service's volumes with the kernel's NBD devices, and prints the service's faults.
 func (d *deviceService) list(ctx context.Context) (out []deviceView, err error) {
 	seen := map[string]bool{}
 	if c, err := device.Dial(ctx, d.folder); err == nil { // otherwise no service runs, so it has no volumes
@@ -119,7 +119,12 @@ func (d *deviceService) list(ctx context.Context) (out []deviceView, err error) 
 		}
 		for _, v := range rep.Devices {
 			out = append(out, viewDevice(v))
-			seen[v.Path] = true
+			if seen[v.Path] = true; v.Why != "" {
+				command.Say("warning: volume %s is %s: %s", v.Volume, v.State, v.Why)
+			}
+		}
+		for fault := range strings.Lines(rep.Detail) {
+			command.Say("warning: %s", strings.TrimSpace(fault))
 		}
 	}
 	devices, err := kernel.Devices()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/kernel"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -57,6 +58,7 @@ func (s *Service) kernelConfig(a *attachment, index int) kernel.Config {
 // to it. It ends with the attachment, because another volume may get the device next.
 func (s *Service) keepDevice(a *attachment, kc kernel.Config) {
 	if err := kernel.Keep(a.ctx, kc); err != nil && a.ctx.Err() == nil {
+		s.note(noteBlock, a.g.volume, err)
 		s.cfg.Log.Error("stopped reconnecting a block device", "uri", kc.URI, "err", err)
 	}
 }
@@ -146,7 +148,8 @@ const followEvery = 2 * time.Second
 func (s *Service) follow() {
 	for linux.Sleep(s.ctx, followEvery) == nil {
 		for _, a := range s.attachments() {
-			_, _ = a.refresh(s.ctx) // retried at the next poll
+			_, err := a.refresh(s.ctx)
+			s.retries.Note(retry.Work{Kind: noteSize, Name: a.g.volume}, err)
 		}
 	}
 }

@@ -108,9 +108,9 @@ func (c *control) DetachDevice(ctx context.Context, r *pb.DetachDeviceRequest) (
 	return c.reply(nil, c.s.detach(ctx, r.Volume, r.Force)), nil
 }
 
-// ListDevices implements pb.DeviceControlServer.
+// ListDevices implements pb.DeviceControlServer. Detail has a line for each fault that the service works around.
 func (c *control) ListDevices(ctx context.Context, _ *pb.ListDevicesRequest) (*pb.ListDevicesReply, error) {
-	return &pb.ListDevicesReply{Devices: c.s.devices(), Cluster: c.s.cluster(ctx)}, nil
+	return &pb.ListDevicesReply{Devices: c.s.devices(), Cluster: c.s.cluster(ctx), Detail: c.s.faults()}, nil
 }
 
 // Locate implements pb.DeviceControlServer.

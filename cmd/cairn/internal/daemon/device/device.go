@@ -25,6 +25,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/audit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd"
@@ -67,6 +68,7 @@ type Service struct {
 	nbd     *nbdserver.Server
 	audit   *audit.Log
 	locator *locator
+	retries *retry.Set // see workarounds.go
 	ctx     context.Context
 	cancel  context.CancelFunc
 
@@ -103,7 +105,7 @@ func New(cfg Config) (*Service, error) {
 		return nil, err
 	}
 	s := &Service{cfg: cfg, saved: saved, open: map[string]*attachment{}, busy: map[string]activity{}, restoring: map[string]bool{},
-		locator: &locator{host: cfg.Host, zone: cfg.Zone, nodeZone: saved.Zone}}
+		locator: &locator{host: cfg.Host, zone: cfg.Zone, nodeZone: saved.Zone}, retries: retry.NewSet(cfg.Log)}
 	previous := slices.Collect(maps.Keys(saved.Devices))
 	for _, name := range previous {
 		s.restoring[name] = true
@@ -127,6 +129,7 @@ func New(cfg Config) (*Service, error) {
 	}
 	go func() {
 		if err := s.nbd.Serve(l); err != nil && !errors.Is(err, nbdserver.ErrClosed) {
+			s.note(noteServer, "", err)
 			cfg.Log.Error("the NBD server stopped", "err", err)
 		}
 	}()
@@ -156,7 +159,7 @@ func (s *Service) restore(name string) {
 	s.mu.Unlock()
 	for said := ""; ; {
 		err := s.reattach(g)
-		if err == nil || s.ctx.Err() != nil {
+		if s.note(noteReattach, name, err); err == nil || s.ctx.Err() != nil {
 			return
 		}
 		if err.Error() != said {
@@ -293,6 +296,7 @@ func (s *Service) connect(ctx context.Context, a *attachment, again, force bool)
 		if l.since = time.Now(); !l.resume(c) {
 			go l.reconnect(c)
 		}
+		s.note(noteLeft, name, nil)
 		s.cfg.Log.Info("volume attached", "volume", name, "host", *g.at.Load())
 	case again && (isFinal(err) || l.readOnly && status.Of(err) == status.NotFound):
 		l.end(err)
@@ -322,6 +326,11 @@ func (s *Service) gatewaysOf(name string) *gateways {
 func (s *Service) prepare(g *gateways, id uint64) *attachment {
 	l := &link{dial: g.next, alive: g.alive, readOnly: ids.IsSnapshot(g.volume)}
 	l.back.L = &l.mu
+	l.lost = func(why error) {
+		if g.move.Load() == nil {
+			s.note(noteFailover, g.volume, fmt.Errorf("host %s: %w", *g.at.Load(), why))
+		}
+	}
 	a := &attachment{link: l, g: g, id: id}
 	l.ctx, a.cancel = context.WithCancel(s.ctx)
 	return a
@@ -332,6 +341,7 @@ func (s *Service) giveUp(g *gateways) {
 	ctx, cancel := context.WithTimeout(s.ctx, closeWait)
 	defer cancel()
 	if err := g.leave(ctx, false); err != nil {
+		s.note(noteLeft, g.volume, err)
 		s.cfg.Log.Warn("a volume that could not be opened may still be attached for this machine", "volume", g.volume, "err", err)
 	}
 }
@@ -352,6 +362,7 @@ func (s *Service) drop(a *attachment) error {
 	a.cancel()
 	a.end(status.Errorf(status.Shutdown, "volume %s is detached", a.g.volume))
 	s.nbd.Drop(a.g.volume)
+	s.forgetFaults(a.g.volume)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.open, a.g.volume)
@@ -388,6 +399,7 @@ func (s *Service) detach(ctx context.Context, name string, force bool) error {
 		back()
 		return err
 	} else if err != nil {
+		s.note(noteLeft, a.g.volume, err)
 		s.cfg.Log.Warn("a volume that was detached by force may still be attached for this machine", "volume", a.g.volume, "err", err)
 	}
 	s.cfg.Log.Info("volume detached", "volume", a.g.volume)

@@ -27,6 +27,7 @@ import (
 type link struct {
 	dial     func(context.Context) (*client.Client, error) // finds a gateway; a final error means there will be none
 	alive    func(context.Context) bool                    // reports whether the gateway's process responds
+	lost     func(why error)                               // is told of each lost connection, with mu held
 	readOnly bool
 	size     atomic.Uint64
 	ctx      context.Context // ends with the attachment
@@ -187,6 +188,7 @@ func (l *link) lose(why error) {
 	}
 	l.c, l.why, l.since = nil, why, time.Now()
 	l.moves++
+	l.lost(why)
 	go l.reconnect(c)
 }
 

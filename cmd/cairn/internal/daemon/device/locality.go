@@ -163,10 +163,15 @@ func (s *Service) relocate() {
 		for _, a := range all {
 			now := distances[*a.g.at.Load()]
 			nearer := slices.DeleteFunc(slices.Clone(steady), func(h *pb.HostState) bool { return at.to(h) >= now })
-			if len(nearer) == 0 || ids.IsSnapshot(a.g.volume) || !a.connected() || time.Now().Before(a.nextMove) {
+			if len(nearer) == 0 {
+				s.note(noteMove, a.g.volume, nil)
 				continue
 			}
-			if err := s.move(a, at, nearer, now == unusable); err != nil {
+			if ids.IsSnapshot(a.g.volume) || !a.connected() || time.Now().Before(a.nextMove) {
+				continue
+			}
+			err := s.move(a, at, nearer, now == unusable)
+			if s.note(noteMove, a.g.volume, err); err != nil {
 				a.failedMoves = min(a.failedMoves+1, maxBackoffs)
 				a.nextMove = time.Now().Add(relocateEvery << a.failedMoves)
 				s.cfg.Log.Warn("cannot move a volume to a better gateway", "volume", a.g.volume, "err", err)

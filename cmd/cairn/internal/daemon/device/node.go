@@ -198,7 +198,8 @@ func (n *node) awaitCredential(ctx context.Context, s *Service, login *userops.L
 			n.Log.Info("switching to a new credential")
 			return true
 		}
-		if err = errors.Join(err, login.Remember(s.cfg.Meta.Addresses())); err != nil && err.Error() != said {
+		err = errors.Join(err, login.Remember(s.cfg.Meta.Addresses()))
+		if s.note(noteCredential, "", err); err != nil && err.Error() != said {
 			n.Log.Warn("cannot update the credential", "err", err)
 			said = err.Error()
 		}

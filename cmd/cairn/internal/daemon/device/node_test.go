@@ -206,6 +206,16 @@ func (p *pod) look(volume string) (d *pb.Device) {
 	return d
 }
 
+// faults returns the faults that the service reports.
+func (p *pod) faults() (lines string) {
+	must(p.t, p.call(func(ctx context.Context, c *Client) error {
+		rep, err := c.ListDevices(ctx, &pb.ListDevicesRequest{})
+		lines = rep.GetDetail()
+		return Answer(rep, err)
+	}))
+	return lines
+}
+
 // advance checks that a volume's first block is filled with one byte, and fills it with the next.
 func (p *pod) advance(volume string, from byte) {
 	p.t.Helper()
@@ -225,7 +235,7 @@ func TestNodeService(t *testing.T) {
 	shared := newRig(t, 1)
 	for name, test := range map[string]func(*rig, string){
 		"successor": successorTakesOver, "credential": credentialChanges, "machine": machineServiceComesFirst,
-		"published": publishedVolumes, "restart": detachAfterRestart,
+		"published": publishedVolumes, "restart": detachAfterRestart, "failover": failoverIsReported,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := &rig{shared.Cluster, t, t.TempDir()}
@@ -278,6 +288,9 @@ func credentialChanges(r *rig, v string) {
 	must(r.t, err, os.WriteFile(described, regexp.MustCompile(`"cluster": *"`).ReplaceAll(b, []byte(`"cluster": "other-`)), 0o600))
 	r.setSecret(foreign)
 	p.awaitLog("is for cluster other-")
+	if got := p.faults(); !strings.Contains(got, "cannot update the credential") || !strings.Contains(got, "is for cluster other-") {
+		r.t.Errorf("the service reports %q", got)
+	}
 
 	r.setSecret(r.login("other"))
 	p.awaitLog("keep the old credential valid")
@@ -341,6 +354,21 @@ func detachAfterRestart(r *rig, v string) {
 		if must(r.t, err); len(saved.Devices) > 0 {
 			r.t.Errorf("removed %t: the service still has %v", removed, saved.Devices)
 		}
+	}
+}
+
+func failoverIsReported(r *rig, v string) {
+	p := r.node("a", shortDir(r.t))
+	if p.attach(v); p.faults() != "" {
+		r.t.Errorf("a healthy service reports %q", p.faults())
+	}
+	must(r.t, r.Restart("host-1"))
+	p.advance(v, 0)
+	if got := p.faults(); !strings.Contains(got, "volume failover lost its gateway") || !strings.Contains(got, "host host-1") {
+		r.t.Errorf("after the loss of its gateway, the service reports %q", got)
+	}
+	if p.detach(v); p.faults() != "" {
+		r.t.Errorf("after the detach, the service reports %q", p.faults())
 	}
 }
 

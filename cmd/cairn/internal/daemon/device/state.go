@@ -121,7 +121,8 @@ func (s *Service) save() error {
 func (s *Service) saveClients() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.unsaved = s.save(); s.unsaved != nil && s.ctx.Err() == nil {
+	s.unsaved = s.save()
+	if s.note(noteUnsaved, "", s.unsaved); s.unsaved != nil && s.ctx.Err() == nil {
 		s.cfg.Log.Warn("new programs are refused until their bindings can be saved", "err", s.unsaved)
 	}
 }
