@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -38,7 +39,7 @@ func readCredential(dir string) (*credential, error) {
 	}
 	c, sum := &credential{files: map[string][]byte{}}, sha256.New()
 	for _, name := range loginFiles {
-		b, err := os.ReadFile(filepath.Join(dir, name))
+		b, err := text.ReadFile(filepath.Join(dir, name))
 		if err != nil {
 			return nil, status.Errorf(status.Invalid, "cannot read the credential (%w): provide the files that `cairn login TOKEN --to DIR` writes", err)
 		}

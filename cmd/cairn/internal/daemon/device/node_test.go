@@ -372,6 +372,20 @@ func failoverIsReported(r *rig, v string) {
 	}
 }
 
+func TestCredentialIsReadAsText(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range loginFiles {
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte("\ufeff"+`{"name": "ann", "meta": ["a"]}`), 0o600))
+	}
+	if _, err := readCredential(dir); err != nil {
+		t.Errorf("with a byte-order mark: %v", err)
+	}
+	must(t, os.Truncate(filepath.Join(dir, "key.pem"), 33<<20))
+	if _, err := readCredential(dir); err == nil || !strings.Contains(err.Error(), "32 MiB") {
+		t.Errorf("beyond the limit: %v", err)
+	}
+}
+
 func TestNodeRefusesIncompleteCredential(t *testing.T) {
 	err := RunNode(t.Context(), NodeConfig{Node: "a", Dir: t.TempDir(), Login: t.TempDir()}, func() { t.Error("it is ready") })
 	if status.Of(err) != status.Invalid {
