@@ -70,6 +70,9 @@ var (
 	rawQuote = regexp.MustCompile("(?m)^([^=:\n]*[=:][ \t]*)((?:`|\"\"\").*?)[ \t\r]*$")
 )
 
+// maxAWSFile is room for some 20,000 profiles, in bytes. The parser takes about a hundred times a file's size.
+const maxAWSFile = 4 << 20
+
 // addFile lets the settings of a file override those of earlier ones. A profile's keys come from one file.
 func (p profile) addFile(path string) error {
 	if rest, ok := strings.CutPrefix(path, "~/"); ok {
@@ -79,7 +82,7 @@ func (p profile) addFile(path string) error {
 		}
 		path = home + "/" + rest
 	}
-	content, err := text.ReadFile(path)
+	content, err := text.ReadFileUpTo(path, maxAWSFile)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.EISDIR) {
 		return nil
 	} else if err != nil {
