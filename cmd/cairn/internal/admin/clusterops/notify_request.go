@@ -99,13 +99,14 @@ func (r NotifySettings) hasPaddedSecret() bool {
 }
 
 // certificatesIn drops everything else, such as a private key, from PEM text.
-func certificatesIn(text string) (out string) {
+func certificatesIn(text string) string {
+	var out []byte
 	for block, rest := pem.Decode([]byte(text)); block != nil; block, rest = pem.Decode(rest) {
 		if _, err := x509.ParseCertificate(block.Bytes); err == nil {
-			out += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: block.Bytes}))
+			out = append(out, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: block.Bytes})...)
 		}
 	}
-	return out
+	return string(out)
 }
 
 func (r NotifySettings) applyMail(req *pb.SealSecretsRequest) error {
