@@ -25,8 +25,8 @@ const (
 	s3Patience = time.Minute
 	s3Progress = 16 << 10
 
-	socketBufferBytes = 4 << 20  // Linux's largest send buffer, by default
-	maxReplyBytes     = 64 << 20 // of a response that is not an object
+	socketBufferBytes = 4 << 20 // Linux's largest send buffer, by default
+	maxReplyBytes     = 8 << 20 // of a response that is not an object; a full page of the longest keys has under 4 MiB
 )
 
 // s3Transport receives the whole response before it returns. minio-go repeats a request only until
@@ -87,7 +87,9 @@ func (t s3Transport) try(req *http.Request, receive receiver) (*http.Response, e
 	body := &watchedBody{from: resp.Body, progress: extend}
 	if receive != nil && (resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent) {
 		err = receive(resp, body)
-	} else if reply, err = io.ReadAll(io.LimitReader(body, maxReplyBytes)); err == nil {
+	} else if reply, err = io.ReadAll(io.LimitReader(body, maxReplyBytes+1)); len(reply) > maxReplyBytes {
+		err = fmt.Errorf("the response is larger than the limit of %d MiB", maxReplyBytes>>20)
+	} else if err == nil {
 		err = checkReply(req, resp, reply)
 	}
 	if err = errors.Join(err, body.Close()); err != nil {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/s3lab"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -187,6 +188,28 @@ func TestFailedListingOfVersionsIsAnError(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestListingIsProportionalToTheResponse(t *testing.T) {
+	const entry = "<Contents><Key>a</Key></Contents>"
+	list := func(t *testing.T, size int) (keys int, err error) {
+		page := "<ListBucketResult>" + strings.Repeat(entry, (size-100)/len(entry)) + "</ListBucketResult>"
+		b := pipedS3(t, "", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, page) })
+		err = b.List(t.Context(), "", func(string) error { keys++; return nil })
+		return keys, err
+	}
+	testenv.Proportional(t, 200<<10, maxReplyBytes, 200, func(size int) func() {
+		return func() {
+			if keys, err := list(t, size); err != nil || keys != (size-100)/len(entry) {
+				t.Errorf("%d keys, %v", keys, err)
+			}
+		}
+	})
+	synctest.Test(t, func(t *testing.T) {
+		if _, err := list(t, maxReplyBytes+200); err == nil || !strings.Contains(err.Error(), "limit of 8 MiB") {
+			t.Errorf("beyond the limit: %v", err)
+		}
+	})
 }
 
 func TestS3Refusals(t *testing.T) {

@@ -5,6 +5,7 @@ package cli
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"os"
 	"path/filepath"
@@ -19,6 +20,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/sim/place"
 	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/text"
@@ -26,6 +28,7 @@ import (
 	"github.com/cairnstore/cairn/meta/server"
 	"github.com/cairnstore/cairn/meta/state"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/netplane/agent"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/vmhook/seed"
@@ -59,6 +62,16 @@ func parsers(dir string) map[string]inputParser {
 			return read(path)
 		}
 	}
+	key, err := keyring.NewKey()
+	inLogin := func(name string, open func(dir string) (*keyring.Ring, error)) func(string) error {
+		return func(s string) error {
+			if err := errors.Join(err, os.WriteFile(filepath.Join(dir, "key.pem"), key, 0o600), os.WriteFile(filepath.Join(dir, name), []byte(s), 0o600)); err != nil {
+				panic(err)
+			}
+			_, err := open(dir)
+			return errors.Join(err, os.Remove(filepath.Join(dir, name)))
+		}
+	}
 	return map[string]inputParser{
 		"size":       {errOf(units.ParseRate), "1.", "0", maxArgument},
 		"duration":   {errOf(units.ParseSpan), "", "1s", maxArgument},
@@ -72,17 +85,30 @@ func parsers(dir string) map[string]inputParser {
 		"join token": {errOf(keyring.ReadTicket), "cairn-join-2-", "CgAKAAoA", maxArgument},
 		"login":      {errOf(keyring.ReadOneTime), "ann.", "CgAKAAoA", maxArgument},
 
-		"SSH keys":    {func(s string) error { _, err := seed.ParseKeys([]byte(s)); return err }, "", "#\n", text.MaxFile},
-		"faults":      {errOf(fault.Parse), "", "keep 1 host\n", 1 << 20},
-		"scenario":    {func(s string) error { _, err := scenario.Parse("x", s); return err }, "", "check P1\n", 1 << 20},
-		"lifecycle":   {errOf(lifecycle.ParseScript), "cluster 3 3 1 1G\n", "\n", lifecycle.MaxScript},
-		"replay":      {func(s string) error { _, err := sim.ReadReplay(strings.NewReader(s)); return err }, "seed 1\nsteps 1\n", sim.Fault{Kind: sim.Kinds()[0]}.String() + "\n", sim.MaxReplay},
-		"trace":       {func(s string) error { _, err := place.Read(strings.NewReader(s), "x"); return err }, "host a r 1 1\n", "0 fail 0\n", 1 << 20},
-		"history":     {inFile(errOf(check.LoadHistory)), "", "{}\n", 1 << 20},
-		"metadata":    {func(s string) error { _, err := server.CheckBackup(strings.NewReader(s)); return err }, backupHead, "\x00\x00\x00\x01\x00\x00\x00\x01kv", 1 << 20},
-		"audit":       {inFile(checkAudit), "{}\n{\"of\":", "[", 64 << 10},
-		"checkpoints": {func(s string) error { _, err := audit.Compare(nil, strings.NewReader(s)); return err }, "", "{\"ask\":\"a\"}\n", 1 << 20},
+		"TLS files":    {inFile(loadTLS), "", "-----BEGIN A-----\n-----END B-----\n", text.MaxFile},
+		"private key":  {inLogin("key.pem", keyring.Open), "", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", text.MaxFile},
+		"list of keys": {inLogin("trust.json", keyring.Open), `{"keys":[`, `{"name":"user/ann"},`, text.MaxFile},
+		"login file":   {inLogin("login.json", func(dir string) (*keyring.Ring, error) { _, err := userops.OpenLogin(dir); return nil, err }), `{"meta":[`, `"10.0.0.1:7100",`, text.MaxFile},
+
+		"SSH comments": {parseSSHKeys, "", "#\n", text.MaxFile},
+		"SSH keys":     {parseSSHKeys, "", "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI" + strings.Repeat("A", 43) + " ann\n", text.MaxFile},
+		"faults":       {errOf(fault.Parse), "", "keep 1 host\n", 1 << 20},
+		"scenario":     {func(s string) error { _, err := scenario.Parse("x", s); return err }, "", "check P1\n", 1 << 20},
+		"lifecycle":    {errOf(lifecycle.ParseScript), "cluster 3 3 1 1G\n", "\n", lifecycle.MaxScript},
+		"replay":       {func(s string) error { _, err := sim.ReadReplay(strings.NewReader(s)); return err }, "seed 1\nsteps 1\n", sim.Fault{Kind: sim.Kinds()[0]}.String() + "\n", sim.MaxReplay},
+		"trace":        {func(s string) error { _, err := place.Read(strings.NewReader(s), "x"); return err }, "host a r 1 1\n", "0 fail 0\n", 1 << 20},
+		"history":      {inFile(errOf(check.LoadHistory)), "", "{}\n", 1 << 20},
+		"metadata":     {func(s string) error { _, err := server.CheckBackup(strings.NewReader(s)); return err }, backupHead, "\x00\x00\x00\x01\x00\x00\x00\x01kv", 1 << 20},
+		"audit":        {inFile(checkAudit), "{}\n{\"of\":", "[", 64 << 10},
+		"checkpoints":  {func(s string) error { _, err := audit.Compare(nil, strings.NewReader(s)); return err }, "", "{\"ask\":\"a\"}\n", 1 << 20},
 	}
+}
+
+func parseSSHKeys(s string) error { _, err := seed.ParseKeys([]byte(s)); return err }
+
+func loadTLS(path string) error {
+	_, err := nbdserver.LoadTLS(nbdserver.Files{Cert: path, Key: path, CA: path})
+	return err
 }
 
 func checkAudit(path string) error {

@@ -12,6 +12,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -181,8 +182,13 @@ func (g guarded) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, errInsecure
 	}
 	res, err := g.next.RoundTrip(r)
-	if err == nil {
-		res.Body = http.MaxBytesReader(nil, res.Body, maxResponse)
+	if err != nil {
+		return nil, err
 	}
-	return res, err
+	body, err := text.ReadAll(res.Body, maxResponse)
+	if err := errors.Join(err, res.Body.Close()); err != nil {
+		return nil, fmt.Errorf("the provider's response: %w", err)
+	}
+	res.Body = io.NopCloser(bytes.NewReader(body))
+	return res, nil
 }

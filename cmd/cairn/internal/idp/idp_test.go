@@ -2,11 +2,14 @@ package idp
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 )
 
@@ -29,6 +32,27 @@ func TestGroupsScopeOnlyIfTheProviderHasIt(t *testing.T) {
 		if u, _ := url.Parse(page); err != nil || u.Query().Get("scope") != c.want {
 			t.Errorf("%+v: %s, %v", c, page, err)
 		}
+	}
+}
+
+func TestReadingIsProportionalToTheResponse(t *testing.T) {
+	discover := func(size int) error {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			fmt.Fprintf(w, `{"issuer":"http://%s","scopes_supported":[%s""]}`, r.Host, strings.Repeat(`"",`, (size-100)/3))
+		}))
+		defer s.Close()
+		_, err := (&Provider{OIDC: &config.OIDC{Issuer: s.URL}}).LoginURL(t.Context(), Attempt{})
+		return err
+	}
+	testenv.Proportional(t, 2<<10, maxResponse, 150, func(size int) func() {
+		return func() {
+			if err := discover(size); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	if err := discover(2 * maxResponse); err == nil || !strings.Contains(err.Error(), "1 MiB") {
+		t.Errorf("beyond the limit: %v", err)
 	}
 }
 
