@@ -38,7 +38,7 @@ func TestGroupsScopeOnlyIfTheProviderHasIt(t *testing.T) {
 func TestReadingIsProportionalToTheResponse(t *testing.T) {
 	discover := func(size int) error {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			fmt.Fprintf(w, `{"issuer":"http://%s","scopes_supported":[%s""]}`, r.Host, strings.Repeat(`"",`, (size-100)/3))
+			fmt.Fprintf(w, `{"issuer":"http://%[1]s","authorization_endpoint":"http://%[1]s","scopes_supported":[%s""]}`, r.Host, strings.Repeat(`"",`, (size-200)/3))
 		}))
 		defer s.Close()
 		_, err := (&Provider{OIDC: &config.OIDC{Issuer: s.URL}}).LoginURL(t.Context(), Attempt{})
