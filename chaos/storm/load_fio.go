@@ -49,7 +49,6 @@ func (f *fio) run(ctx context.Context) (err error) {
 	}
 	for n := uint64(1); err == nil && ctx.Err() == nil; n++ {
 		err = f.one(rest, own, n)
-		f.done.Add(1)
 	}
 	err = errors.Join(err, stop())
 	_, derr := f.ask(rest, "volume", "detach", f.volume(), "--force")

@@ -128,6 +128,11 @@ func (g *teller) poll(ctx context.Context) error {
 	if out.Status == 9 {
 		return g.boot(whole)
 	}
+	return g.judgeProgress(out)
+}
+
+// judgeProgress checks a running guest's last acknowledged transaction, and its errors.
+func (g *teller) judgeProgress(out guest.Output) error {
 	first, rest, _ := strings.Cut(strings.TrimSpace(out.Text), "\n")
 	n, err := strconv.ParseInt(strings.TrimSpace(first), 10, 64)
 	switch {
@@ -137,7 +142,6 @@ func (g *teller) poll(ctx context.Context) error {
 		return fmt.Errorf("the guest acknowledged transaction %d, but now has only %d", g.acked.Load(), n)
 	}
 	g.acked.Store(max(g.acked.Load(), n))
-	g.done.Add(1)
 	return nil
 }
 
@@ -150,6 +154,11 @@ func (g *teller) boot(ctx context.Context) error {
 		g.hangUp()
 		return away(err)
 	}
+	return g.judgeBoot(out)
+}
+
+// judgeBoot checks the output of tellerScript.
+func (g *teller) judgeBoot(out guest.Output) error {
 	f := strings.Fields(out.Text)
 	if out.Status != 0 || len(f) < 4 {
 		return fmt.Errorf("the guest's file systems or databases cannot be reopened (status %d): %s", out.Status, out.Text)

@@ -33,7 +33,6 @@ type commands struct {
 	prefix  string // of the volume names
 	history *check.History
 	done    atomic.Int64
-	again   atomic.Int64 // number of retries
 }
 
 func newCommands(r *rig, round int) *commands {
@@ -135,7 +134,6 @@ func (c *commands) asking(ctx context.Context, out *string, args ...string) (aga
 		if time.Now().After(end) || ctx.Err() != nil {
 			return again, fmt.Errorf("a command did not succeed within %v and %d attempts: %w", commandWait, again+1, err)
 		}
-		c.again.Add(1)
 		_ = linux.Sleep(ctx, 100*time.Millisecond)
 	}
 }

@@ -64,9 +64,21 @@ func (r *rig) unplugAlone(ctx context.Context, host string) error {
 	if err = errors.Join(err, on(), c.halt()); err != nil {
 		return err
 	}
-	wait, cancel := context.WithTimeout(ctx, healWait)
+	if err := r.awaitService(ctx); err != nil {
+		return err
+	}
+	// The cold blocks' client has kept reconnecting, so the next flush may report the loss.
+	if err := r.round.onVolume(ctx, check.Device.Flush); err != nil && !errors.Is(err, status.IO) {
+		return err
+	}
+	return c.resume(ctx)
+}
+
+// awaitService attaches the volume again, and waits until it is in sync.
+func (r *rig) awaitService(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
-	err = r.Await(wait, "the volume is served again", func(ctx context.Context) (bool, string, error) {
+	err := r.Await(ctx, "the volume is served again", func(ctx context.Context) (bool, string, error) {
 		if err := r.give(ctx, r.place().host); err != nil {
 			return false, "", err
 		}
@@ -75,11 +87,7 @@ func (r *rig) unplugAlone(ctx context.Context, host string) error {
 	if err != nil {
 		return broken{"P5", err}
 	}
-	// The cold blocks' client has kept reconnecting, so the next flush may report the loss.
-	if err := r.round.onVolume(ctx, check.Device.Flush); err != nil && !errors.Is(err, status.IO) {
-		return err
-	}
-	return c.resume(ctx)
+	return nil
 }
 
 // blackout cuts the power of all machines under load, and checks the hosts' disks before restoring

@@ -38,32 +38,37 @@ func (p *play) judgeCopies(ctx context.Context) error {
 		if !m.InSync {
 			continue
 		}
-		err := p.judgeCopy(ctx, rep.Volumes[0], rep.Chunks, m)
+		chunks := slices.DeleteFunc(slices.Clone(rep.Chunks), func(c *pb.Chunk) bool {
+			return !slices.ContainsFunc(c.Stores, func(id []byte) bool { return bytes.Equal(id, m.Store) })
+		})
+		err := p.judgeCopy(ctx, rep.Volumes[0], m.Host, func(base, blocks uint64) ([]byte, []bool, error) {
+			return p.rig.peek(rep.Volumes[0], chunks, m.Host, base, blocks)
+		})
 		if errors.Is(err, status.Held) { // the end of another fault has restarted its host
 			continue
 		}
 		if err != nil {
 			return fmt.Errorf("the in-sync replica on %s, after a power cut: %w", m.Host, err)
 		}
-		p.looked++
 	}
 	return nil
 }
 
-func (p *play) judgeCopy(ctx context.Context, v *pb.Volume, chunks []*pb.Chunk, m *pb.Member) error {
-	chunks = slices.DeleteFunc(slices.Clone(chunks), func(c *pb.Chunk) bool {
-		return !slices.ContainsFunc(c.Stores, func(id []byte) bool { return bytes.Equal(id, m.Store) })
-	})
-	cold, has, err := p.rig.peek(v, chunks, m.Host, coldBase, coldBlocks)
+// replicaReader reads blocks of one replica from its disk, and reports which of them it is meant to hold.
+type replicaReader func(base, blocks uint64) (content []byte, has []bool, err error)
+
+func (p *play) judgeCopy(ctx context.Context, v *pb.Volume, host string, read replicaReader) error {
+	cold, has, err := read(coldBase, coldBlocks)
+	p.looked++
 	if err != nil || v.WrappedBy != "" {
 		return cmp.Or(err, secret(cold))
 	}
 	if has[0] {
-		if err := p.judgeCold(cold, m.Host); err != nil {
+		if err := p.judgeCold(cold, host); err != nil {
 			return err
 		}
 	}
-	area, has, err := p.rig.peek(v, chunks, m.Host, areaBase, areaBlocks)
+	area, has, err := read(areaBase, areaBlocks)
 	if err != nil {
 		return err
 	}

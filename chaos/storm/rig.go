@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // rig is the cluster under test, with the volume that the faults follow.
@@ -23,10 +24,19 @@ type rig struct {
 	where         volumeTracker
 	programVolume string // of the load exec; "" if there is none. It changes only while no fault is active.
 
-	meta *client.Client // for queries that have no command; nil for a remote cluster
+	meta metadata // for queries that have no command; nil for a remote cluster
 
 	round  *play
 	repair repairs
+}
+
+// metadata is the part of the metadata client that the checks use.
+type metadata interface {
+	Do(context.Context, *pb.Command) (*pb.Result, error)
+	Query(context.Context, *pb.QueryRequest) (*pb.QueryReply, error)
+	Host(ctx context.Context, name string) (*pb.HostState, error)
+	Hosts(context.Context) ([]*pb.HostState, error)
+	Close() error
 }
 
 var (

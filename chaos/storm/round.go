@@ -133,18 +133,19 @@ func (s *storm) boot(ctx context.Context, sc *scenario.Scenario) error {
 		s.teller = &teller{commands: newCommands(s.rig, 0), image: s.cfg.Guest}
 	}
 	s.teller.rate = cmp.Or(l.Rate, tellerRate)
-	if err := s.teller.begin(ctx); err != nil {
-		return broken{"P2", err}
-	}
-	return nil
+	return violates("P2", s.teller.begin(ctx))
 }
 
-// sideLoads lists the loads that keep no state between stages. A failure that names no guarantee is
+// sideLoads lists the loads that run only while faults are injected. A failure that names no guarantee is
 // attributed to the load's guarantee.
 var sideLoads = map[string]struct {
 	guarantee string
 	run       func(*play, context.Context) error
 }{
+	"metadata":  {"P8", func(p *play, ctx context.Context) error { return p.command.run(ctx, p.x.Seed) }},
+	"snapshots": {"P1", func(p *play, ctx context.Context) error { return p.snaps.run(ctx) }},
+	"fio":       {"P1", func(p *play, ctx context.Context) error { return p.fio.run(ctx) }},
+	"guest":     {"P2", func(p *play, ctx context.Context) error { return p.teller.run(ctx) }},
 	"lifecycle": {"P1", (*play).lifecycle},
 	"fill":      {"P7", (*play).fill},
 	"protocol":  {"P7", (*play).protocol},
@@ -166,28 +167,16 @@ func (p *play) attack(round context.Context, most time.Duration) error {
 	background := func(guarantee string, f func() error) {
 		others.Go(func() {
 			if err := f(); err != nil {
-				failed(broken{cmp.Or(named(err), guarantee), err})
+				failed(violates(guarantee, err))
 			}
 		})
 	}
 	background("P4", func() error { return p.rig.linger(storm) })
-	if p.command != nil {
-		background("P8", func() error { return p.command.run(storm, p.x.Seed) })
-	}
-	if p.snaps != nil {
-		background("P1", func() error { return p.snaps.run(storm) })
-	}
 	background("P7", func() error { return p.thinCold(ctx, storm) })
 	for _, l := range p.sc.Loads {
 		if side, ok := sideLoads[l.Kind]; ok {
 			background(side.guarantee, func() error { return side.run(p, storm) })
 		}
-	}
-	if p.fio != nil {
-		background("P1", func() error { return p.fio.run(storm) })
-	}
-	if p.teller != nil {
-		background("P2", func() error { return p.teller.run(storm) })
 	}
 	var err error
 	if p.sc.InTurn {
@@ -308,6 +297,14 @@ type broken struct {
 }
 
 func (b broken) Unwrap() error { return b.error }
+
+// violates attributes an error to a guarantee, unless it names one. It returns nil for nil.
+func violates(guarantee string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return broken{cmp.Or(named(err), guarantee), err}
+}
 
 // named returns the guarantee that an error names as violated, or "".
 func named(err error) string {

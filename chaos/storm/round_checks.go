@@ -28,9 +28,7 @@ func (p *play) rest(ctx context.Context) error {
 		err = p.own.finish(ctx)
 	}
 	if err == nil && p.teller != nil {
-		if err = p.teller.end(ctx); err != nil {
-			err = broken{"P2", err}
-		}
+		err = violates("P2", p.teller.end(ctx))
 	}
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
