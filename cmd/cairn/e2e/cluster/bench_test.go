@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -98,7 +99,7 @@ func TestBenchClusterLeavesUsersAloneAndCleansUp(t *testing.T) {
 	}
 
 	cmd := m.StartCommand("bench", "cluster", "--each", "1m")
-	testkit.Until(t, "the run has a volume", begun)
+	testkit.Until(t, "the run writes to a volume", func() bool { return regexp.MustCompile(`cairn-bench-.* host-1 `).MatchString(m.OK("volume", "ls")) })
 	tasks, err := meta.Query(t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: &pb.TaskQuery{Active: true}}})
 	m.Must(err)
 	task, overwrite := &pb.TaskAttempt{Id: tasks.Tasks[0].Id, Attempt: tasks.Tasks[0].Attempt}, &pb.MeasureVolumeRequest{Volume: "v"}
@@ -118,5 +119,9 @@ func TestBenchClusterLeavesUsersAloneAndCleansUp(t *testing.T) {
 	testkit.Until(t, "the volumes of the killed command are removed", clean)
 	if !bytes.Equal(m.Image("v"), before) {
 		t.Error("the user's volume has changed")
+	}
+	m.OK("volume", "detach", "v")
+	if benchCluster(m).Paced {
+		t.Error("the volume of the interrupted run counts as a guest's")
 	}
 }

@@ -140,7 +140,9 @@ func (b *benchRun) paceIfInUse(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	foreign := func(a *pb.AttachmentStatus) bool { return !strings.HasPrefix(a.Volume, b.scratchName("")) }
+	foreign := func(a *pb.AttachmentStatus) bool { // a host keeps listing a fenced volume, such as that of a cancelled run
+		return a.Phase != pb.AttachmentStatus_ENDED && !strings.HasPrefix(a.Volume, b.scratchName(""))
+	}
 	for _, rep := range b.PollHosts(ctx, hosts, &pb.HostStatusRequest{}).Replies {
 		if rep == nil || rep.AttachedSnapshots > 0 || slices.ContainsFunc(rep.Attachments, foreign) {
 			b.report.Paced = true
