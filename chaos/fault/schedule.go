@@ -48,7 +48,7 @@ func NewScheduler(script Script, seed uint64, names map[string][]string) (*Sched
 	}
 	for i, r := range script.Rules {
 		if len(s.candidates(r.Target)) == 0 {
-			return nil, invalid("rule %q has no target: the cluster has no %s", r, r.Target)
+			return nil, invalid("the fault %q has no target: the cluster has no %s", string(r.Do)+" "+r.Target, r.Target)
 		}
 		p := pending{Rule: r, rng: rand.New(rand.NewPCG(seed, uint64(i)))}
 		p.due = p.draw(r.When)

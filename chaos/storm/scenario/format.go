@@ -11,9 +11,7 @@ import (
 // RunLines returns the lines that all rounds share, for a run that starts with a seed and must test some guarantees.
 func (s *Scenario) RunLines(seed uint64, check []string) string {
 	var b strings.Builder
-	if s.Question != "" {
-		fmt.Fprintf(&b, "# %s\n", s.Question)
-	}
+	fmt.Fprintf(&b, "# %s\n", cmp.Or(s.Question, s.Name)) // or a later comment would become the question
 	fmt.Fprintf(&b, "seed %d\nhosts %d\nmetas %d\nvolume %d %d", seed, s.Hosts, s.Metas, s.Bytes, s.Copies)
 	if s.Encrypted {
 		b.WriteString(" encrypted")

@@ -4,6 +4,7 @@ package scenario
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -144,6 +145,12 @@ func sections(text string) iter.Seq2[int, string] {
 // runLines describe the whole run, so they belong before the first round line.
 var runLines = []string{"hosts", "metas", "volume", "disks", "check", "need", "play", "seed"}
 
+// faultLines belong to a fault.Script.
+var faultLines = []string{"at", "every", "keep"}
+
+// asTimed turns the words of a then line into a line of a fault.Script.
+func asTimed(words []string) string { return "at 0s " + strings.Join(words[1:], " ") }
+
 // parseRound parses the first round, or one that follows first.
 func parseRound(name, text string, first *Scenario) (*Scenario, error) {
 	s := &Scenario{Name: name}
@@ -164,8 +171,13 @@ func parseRound(name, text string, first *Scenario) (*Scenario, error) {
 			err = fmt.Errorf("all rounds share this: write it before the first round line")
 		case words[0] == "verify" || len(words) > 1 && words[0] == "load" && words[1] == "exec":
 			err = s.setCommand(words, line)
+		case words[0] == "then": // checked alone, so that the error quotes the line as it was written
+			_, err = fault.Parse(asTimed(words))
+			own, err = false, errors.Unwrap(err)
+		case slices.Contains(faultLines, words[0]):
+			own = false
 		default:
-			own, err = s.set(words)
+			err = s.set(words)
 		}
 		switch {
 		case err != nil:
@@ -173,7 +185,7 @@ func parseRound(name, text string, first *Scenario) (*Scenario, error) {
 		case own:
 		case words[0] == "then":
 			turns++
-			faults.WriteString("at 0s " + strings.Join(words[1:], " "))
+			faults.WriteString(asTimed(words))
 		default:
 			faults.WriteString(strings.TrimSpace(code))
 		}
@@ -206,8 +218,8 @@ func (s *Scenario) setCommand(words []string, line string) error {
 	return nil
 }
 
-// set applies a scenario directive. It returns false if the line is not one.
-func (s *Scenario) set(words []string) (own bool, err error) {
+// set applies a scenario directive.
+func (s *Scenario) set(words []string) (err error) {
 	args := words[1:]
 	switch words[0] {
 	case "hosts":
@@ -240,9 +252,9 @@ func (s *Scenario) set(words []string) (own bool, err error) {
 			err = fmt.Errorf("name the scenarios to play")
 		}
 	default:
-		return false, nil
+		err = fmt.Errorf("a line begins with at, every, then, keep, for, patience, load, verify, round, %s", strings.Join(runLines, ", "))
 	}
-	return true, err
+	return err
 }
 
 func length(words []string) (time.Duration, error) {

@@ -127,7 +127,9 @@ func TestParseErrors(t *testing.T) {
 		"play":                             `name the scenarios`,
 		"play crashes\nload blocks":        `cannot have its own faults or loads`,
 		"every 3s melt host":               `line 3, "every 3s melt host": unknown fault "melt"`,
-		"kill host":                        `line 3, "kill host": expected at|every TIME`,
+		"kill host":                        `line 3, "kill host": a line begins with at, every, then,`,
+		"laod exec true":                   `patience, load, verify`,
+		"then cutt host-2 3s":              `line 3, "then cutt host-2 3s": unknown fault "cutt"`,
 		"at 3s wipe meta":                  `wipe applies only to hosts`,
 		"then kill host\nat 3s kill meta":  `write then before all of them`,
 		"hosts 2\nvolume 1G 3":             `3 replicas need as many hosts`,
@@ -136,6 +138,17 @@ func TestParseErrors(t *testing.T) {
 		if !errors.Is(err, status.Invalid) || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
 			t.Errorf("%q: got %v, want Invalid with %q", text, err, want)
 		}
+	}
+}
+
+// The verdict in the last line of a saved run must not become the headline of its repetition.
+func TestSavedRunKeepsItsHeadline(t *testing.T) {
+	s, err := Parse("mine", "at 1s kill host")
+	if err == nil {
+		s, err = Parse("saved", s.RunLines(1, nil)+"# failed: 1 faults")
+	}
+	if err != nil || s.Question != "mine" {
+		t.Errorf("%+v, %v", s, err)
 	}
 }
 
