@@ -270,7 +270,7 @@ func (t *trial) order(ctx context.Context) error {
 	return check.Linearizable(ctx, t.load.History())
 }
 
-// account records a round's statistics. Its operations have tested consistency only if all of them were checked.
+// account records a round's statistics. Its operations have tested a guarantee only if the round has passed its checks.
 func (t *trial) account(x *report.Round, checked bool) {
 	t.rec.Fill(x)
 	st := t.load.Stats()
@@ -279,8 +279,9 @@ func (t *trial) account(x *report.Round, checked bool) {
 		x.Operations += k.Count
 		x.Kinds = append(x.Kinds, report.Answer{Kind: k.Kind, Answered: k.Count, Unknown: k.Unknown})
 	}
-	if t.rep.Guarantee("P7").Tested += x.Operations; checked {
+	if checked {
 		t.rep.Guarantee("P1").Tested += x.Operations
+		t.rep.Guarantee("P7").Tested += x.Operations
 	}
 }
 
@@ -291,7 +292,7 @@ func (t *trial) blame(x *report.Round, err error) {
 	var other notTested
 	id := "P7"
 	switch {
-	case errors.As(err, &other):
+	case errors.As(err, &other), errors.Is(err, check.ErrUndecided):
 		t.rep.Trouble = x.Failure
 		return
 	case errors.Is(err, check.ErrTorn):

@@ -5,11 +5,13 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -118,9 +120,12 @@ func newFaultyDisk(lie string, size int) *faultyDisk {
 	return &faultyDisk{lie: lie, data: make([]byte, size), old: make([]byte, size), flushed: make([]byte, size), rng: rand.New(rand.NewPCG(5, 5))}
 }
 
+// serverBugs has the guarantees of which each lie violates one.
+var serverBugs = map[string]string{"": "", "lost writes": "P1", "old reads": "P1", "torn writes": "P3", "misplaced writes": "P1 P3", "errors": "P7", "errors in the cleanup": "P7"}
+
 // Every bug is detected and attributed to the right guarantee. A correct server passes.
 func TestRunDetectsServerBugs(t *testing.T) {
-	for lie, guarantees := range map[string]string{"": "", "lost writes": "P1", "old reads": "P1", "torn writes": "P3", "misplaced writes": "P1 P3", "errors": "P7", "errors in the cleanup": "P7"} {
+	for lie, guarantees := range serverBugs {
 		t.Run(lie, func(t *testing.T) {
 			t.Parallel()
 			outcome(t, guarantees, func(length time.Duration) (*report.Report, error) {
@@ -132,14 +137,16 @@ func TestRunDetectsServerBugs(t *testing.T) {
 	}
 }
 
+var powerCuts = []struct {
+	lie   string
+	power bool
+	want  string // the violated guarantee
+}{{"", true, ""}, {"", false, "P1"}, {"flushes", true, "P2"}, {"flushes", false, "P2"}}
+
 // A disk that loses unflushed writes in a power cut passes only with Config.Power. A disk that
 // ignores flushes violates durability in both cases.
 func TestRunWithPowerCuts(t *testing.T) {
-	for _, c := range []struct {
-		lie   string
-		power bool
-		want  string // the violated guarantee
-	}{{"", true, ""}, {"", false, "P1"}, {"flushes", true, "P2"}, {"flushes", false, "P2"}} {
+	for _, c := range powerCuts {
 		outcome(t, c.want, func(length time.Duration) (*report.Report, error) {
 			sock := filepath.Join(t.TempDir(), "s")
 			kill, end := cutBySignal(t, newFaultyDisk(c.lie, 4<<20), sock)
@@ -149,7 +156,7 @@ func TestRunWithPowerCuts(t *testing.T) {
 	}
 }
 
-// A run that ends before a check has not tested that check's guarantee.
+// A run that ends before a check has not tested that check's guarantee. Every guarantee has a lie that violates it.
 func TestUncheckedGuaranteeIsNotKept(t *testing.T) {
 	sock := filepath.Join(t.TempDir(), "s")
 	defer serve(t, newFaultyDisk("", 4<<20), sock)()
@@ -157,9 +164,16 @@ func TestUncheckedGuaranteeIsNotKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, id := range []string{"P1", "P2", "P3"} {
-		if g := r.Guarantee(id); g.Verdict != report.Void {
-			t.Errorf("%s is %s, although it was never checked", id, g.Verdict)
+	controls := slices.Collect(maps.Values(serverBugs))
+	for _, c := range powerCuts {
+		controls = append(controls, c.want)
+	}
+	for _, g := range r.Guarantees {
+		if g.Verdict != report.Void {
+			t.Errorf("%s is %s, although it was never checked", g.ID, g.Verdict)
+		}
+		if !slices.Contains(controls, g.ID) {
+			t.Errorf("%s has no control: add a lie to serverBugs", g.ID)
 		}
 	}
 }
