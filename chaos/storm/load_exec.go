@@ -223,7 +223,7 @@ func (w *workload) finish(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-time.After(w.patience):
-		return w.hung("it and its check have not ended within %v after the faults")
+		return w.hung("it, or a `verify exec` after it, has not ended within %v after the faults")
 	case <-w.done:
 	}
 	if w.failure != nil {

@@ -60,7 +60,7 @@ func (f *fio) run(ctx context.Context) (err error) {
 func (f *fio) one(ctx context.Context, uri string, n uint64) error {
 	out, err := exec.CommandContext(ctx, "fio", "--name=verify", "--ioengine=nbd", "--uri="+uri, "--rw=randwrite", "--bsrange=4k-64k", "--iodepth=8",
 		fmt.Sprintf("--size=%d", fioBytes), fmt.Sprintf("--io_size=%d", fioBytes/8), fmt.Sprintf("--rate_iops=%d", f.rate), fmt.Sprintf("--randseed=%d", n),
-		"--verify=crc32c", "--verify_fatal=1", "--do_verify=1").CombinedOutput()
+		"--verify=crc32c", "--verify_fatal=1", "--do_verify=1", "--verify_state_save=0").CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("fio --verify, pass %d: %w: %s", n, err, strings.TrimSpace(string(out)))
 	}

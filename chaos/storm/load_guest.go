@@ -4,6 +4,7 @@
 package storm
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -93,6 +94,19 @@ func (g *teller) begin(ctx context.Context) error {
 		return err
 	}
 	return g.await(ctx, "the guest has started", 1)
+}
+
+// guest polls the guest until ctx ends, and watches for instances of it on hosts that have lost it.
+func (p *play) guest(ctx context.Context) error {
+	ctx, stop := context.WithCancel(ctx)
+	stray := make(chan error, 1)
+	go func() {
+		stray <- (&fleet{commands: p.teller.commands, names: []string{vmName}, mayStrand: true}).watch(ctx)
+		stop()
+	}()
+	err := p.teller.run(ctx)
+	stop()
+	return cmp.Or(<-stray, err)
 }
 
 // run polls the guest until ctx ends.
@@ -218,6 +232,23 @@ func (g *teller) end(ctx context.Context) error {
 	if err := g.await(ctx, "the guest continues after the last fault", minTrades); err != nil {
 		return err
 	}
+	if err := g.alone(ctx); err != nil {
+		return err
+	}
 	_, err := g.ask(ctx, "vm", "stop", vmName)
 	return err
+}
+
+// alone checks that one instance of the guest is left after the faults.
+func (g *teller) alone(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, strayMost)
+	defer cancel()
+	err := g.r.Await(ctx, "the guest runs on one host", func(context.Context) (bool, string, error) {
+		on, err := g.r.MachinesOf(vmName)
+		return len(on) == 1, fmt.Sprint("it runs on ", on), err
+	})
+	if err != nil {
+		return broken{"P9", err}
+	}
+	return nil
 }

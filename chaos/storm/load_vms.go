@@ -29,6 +29,8 @@ type fleet struct {
 	*commands
 	names []string
 	rng   *rand.Rand
+
+	mayStrand bool // the scenario need not leave a host on which a VM can restart
 }
 
 // vms runs the load until ctx ends, and then removes the VMs.
@@ -165,7 +167,7 @@ func (f *fleet) anomalies(ctx context.Context) (out []anomaly, err error) {
 		if vm == nil || hosts == nil {
 			continue
 		}
-		if len(down) == 1 && vm.Host == down[0] && vm.Desired == "running" {
+		if !f.mayStrand && len(down) == 1 && vm.Host == down[0] && vm.Desired == "running" {
 			out = append(out, anomaly{broken{"P7", fmt.Errorf("only %s is down, but %s has not been started elsewhere", vm.Host, name)}, strandedMost})
 		}
 		on, err := f.r.MachinesOf(name)

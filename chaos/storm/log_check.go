@@ -63,7 +63,9 @@ func (r *rig) handLogs(keep func(string) error) error {
 
 // judge checks the lines added to the logs since the sizes were recorded.
 func (at logs) judge(events []report.Event) error {
-	diskFault := slices.ContainsFunc(events, func(e report.Event) bool { return slices.Contains(dataLossFaults, fault.Verb(e.Do)) })
+	diskFault := slices.ContainsFunc(events, func(e report.Event) bool {
+		return e.Note == "" && slices.Contains(dataLossFaults, fault.Verb(e.Do))
+	})
 	for name, from := range at {
 		all, err := os.ReadFile(name)
 		if err != nil {

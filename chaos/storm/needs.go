@@ -3,6 +3,8 @@
 package storm
 
 import (
+	"os/exec"
+
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/storm/scenario"
@@ -60,6 +62,13 @@ func (cfg Config) checkRound(sc *scenario.Scenario) error {
 		}
 		if err := checkProgram(command); err != nil {
 			return err
+		}
+	}
+	if _, ok := sc.Has("fio"); ok {
+		for _, program := range []string{"fio", "qemu-storage-daemon"} {
+			if _, err := exec.LookPath(program); err != nil {
+				return status.Errorf(status.Unsupported, "the load fio needs the program %s: install it", program)
+			}
 		}
 	}
 	if cfg.Remote != nil {

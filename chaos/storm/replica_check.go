@@ -2,7 +2,6 @@ package storm
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,11 +56,17 @@ func (p *play) judgeCopies(ctx context.Context) error {
 // replicaReader reads blocks of one replica from its disk, and reports which of them it is meant to hold.
 type replicaReader func(base, blocks uint64) (content []byte, has []bool, err error)
 
+// judgeCopy checks the data of one replica, or only its secrecy if it is encrypted.
 func (p *play) judgeCopy(ctx context.Context, v *pb.Volume, host string, read replicaReader) error {
 	cold, has, err := read(coldBase, coldBlocks)
-	p.looked++
-	if err != nil || v.WrappedBy != "" {
-		return cmp.Or(err, secret(cold))
+	if err != nil {
+		return err
+	}
+	if p.cfg.Scenario.Encrypted || v.WrappedBy != "" { // the cluster may have failed to encrypt it
+		if slices.ContainsFunc(cold, func(b byte) bool { return b != 0 }) {
+			p.looked++
+		}
+		return secret(cold)
 	}
 	if has[0] {
 		if err := p.judgeCold(cold, host); err != nil {

@@ -89,7 +89,7 @@ type play struct {
 
 	zeroed atomic.Int64 // number of cold blocks zeroed
 	filled report.Fill  // written only by the fill load until the attack is over
-	looked int          // replicas inspected on disk
+	looked int          // replicas whose ciphertext was inspected on disk
 	probed atomic.Int64 // completed epochs of the protocol load
 
 	mu sync.Mutex // guards x.Events
@@ -145,7 +145,7 @@ var sideLoads = map[string]struct {
 	"metadata":  {"P8", func(p *play, ctx context.Context) error { return p.command.run(ctx, p.x.Seed) }},
 	"snapshots": {"P1", func(p *play, ctx context.Context) error { return p.snaps.run(ctx) }},
 	"fio":       {"P1", func(p *play, ctx context.Context) error { return p.fio.run(ctx) }},
-	"guest":     {"P2", func(p *play, ctx context.Context) error { return p.teller.run(ctx) }},
+	"guest":     {"P2", (*play).guest},
 	"lifecycle": {"P1", (*play).lifecycle},
 	"fill":      {"P7", (*play).fill},
 	"protocol":  {"P7", (*play).protocol},
@@ -298,10 +298,10 @@ type broken struct {
 
 func (b broken) Unwrap() error { return b.error }
 
-// violates attributes an error to a guarantee, unless it names one. It returns nil for nil.
+// violates attributes an error to a guarantee, unless it names one. A check that has timed out violates none.
 func violates(guarantee string, err error) error {
-	if err == nil {
-		return nil
+	if err == nil || errors.Is(err, check.ErrUndecided) {
+		return err
 	}
 	return broken{cmp.Or(named(err), guarantee), err}
 }
@@ -325,9 +325,10 @@ func (s *storm) blame(x *report.Round, err error, h *check.History) {
 		return
 	}
 	s.rep.Guarantee(id).Broken = x.Failure
+	s.blameOthers(err)
 	if id == ownGuarantee {
-		lines := strings.SplitAfter(x.Output, "\n")
-		fmt.Fprintf(s.cfg.Talk, "the program's output ends with:\n%s", strings.Join(lines[max(0, len(lines)-shownLines):], ""))
+		lines := strings.Split(strings.TrimSuffix(x.Output, "\n"), "\n")
+		fmt.Fprintf(s.cfg.Talk, "the program's output ends with:\n%s\n", strings.Join(lines[max(0, len(lines)-shownLines):], "\n"))
 		return
 	}
 	if s.cfg.History == "" {
@@ -340,6 +341,18 @@ func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.History = s.cfg.History
 }
 
+// blameOthers records each violation that is joined in err, or an earlier round would leave its guarantee kept.
+func (s *storm) blameOthers(err error) {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		for _, part := range joined.Unwrap() {
+			s.blameOthers(part)
+		}
+	} else if g := s.rep.Guarantee(guaranteeOf(err)); g != nil && g.Broken == "" {
+		g.Broken = err.Error()
+	}
+}
+
+// guaranteeOf returns the guarantee that an error violates, or "" for a failure of the test itself.
 func guaranteeOf(err error) string {
 	var c clientError
 	switch {

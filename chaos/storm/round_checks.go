@@ -4,8 +4,8 @@
 package storm
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -106,7 +106,7 @@ func (p *play) judge(ctx context.Context, logs logs) (held map[uint64]check.Valu
 			unlike = alike(before, held, hosts[len(hosts)-i], host)
 		}
 	}
-	if err := cmp.Or(linearizable(ctx, p.clients.load.History()), unlike); err != nil {
+	if err := errors.Join(linearizable(ctx, p.clients.load.History()), unlike); err != nil {
 		return nil, err
 	}
 	if err := p.rig.verify(ctx); err != nil {
@@ -115,8 +115,32 @@ func (p *play) judge(ctx context.Context, logs logs) (held map[uint64]check.Valu
 	if err := logs.judge(p.x.Events); err != nil {
 		return nil, err
 	}
+	elsewhere, err := p.rig.replicaElsewhere(ctx, hosts)
+	if err != nil {
+		return nil, err
+	}
+	if elsewhere != "" {
+		fmt.Fprintf(p.cfg.Talk, "the replica on %s was not read, so this round has not tested P5: add that host's machine to --machines\n", elsewhere)
+		hosts = nil
+	}
 	p.credit(len(hosts))
 	return held, nil
+}
+
+// replicaElsewhere returns a host that has a replica of the volume and is not one of hosts, or "".
+func (r *rig) replicaElsewhere(ctx context.Context, hosts []string) (host string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, healWait)
+	defer cancel()
+	err = r.Await(ctx, "the volume's replicas are listed", func(ctx context.Context) (bool, string, error) {
+		v, err := r.ShowVolume(ctx, r.volume())
+		for _, m := range v.Members {
+			if !slices.Contains(hosts, m.Host) {
+				host = m.Host
+			}
+		}
+		return true, "", err
+	})
+	return host, err
 }
 
 // alike compares what two hosts returned while no writes were in progress. The history check alone
@@ -160,20 +184,27 @@ func (r *rig) verify(ctx context.Context) error {
 	return nil
 }
 
-// credit counts, for each guarantee, how often a successful round has tested it.
+// credit counts, for each guarantee, how often a successful round has tested it. hosts is the number on
+// which the replicas were compared.
 func (p *play) credit(hosts int) {
-	did := map[fault.Verb]int{}
-	for _, e := range p.x.Events {
-		if e.Note == "" {
-			did[fault.Verb(e.Do)]++
-		}
-	}
-	sum := func(verbs ...fault.Verb) (n int) {
-		for _, v := range verbs {
-			n += did[v]
+	count := func(counts func(do fault.Verb, who string) bool) (n int) {
+		for _, e := range p.x.Events {
+			if e.Note == "" && counts(fault.Verb(e.Do), e.Who) {
+				n++
+			}
 		}
 		return n
 	}
+	sum := func(verbs ...fault.Verb) int {
+		return count(func(do fault.Verb, _ string) bool { return slices.Contains(verbs, do) })
+	}
+	withBlocks := append(p.rig.Names(fault.KindHost), fault.All)
+	crashes := count(func(do fault.Verb, who string) bool {
+		return slices.Contains([]fault.Verb{fault.Kill, fault.Hold, fault.Lose, fault.Unplug}, do) && slices.Contains(withBlocks, who)
+	})
+	underLoad := count(func(do fault.Verb, who string) bool {
+		return do != fault.Idle && (do != fault.Unplug || who != fault.All)
+	})
 	add := func(id string, n int, by string) {
 		if guarantee := p.rep.Guarantee(id); n > 0 {
 			guarantee.Tested += n
@@ -185,24 +216,24 @@ func (p *play) credit(hosts int) {
 	if p.cfg.Scenario.Encrypted {
 		add("P10", p.looked, "replicas inspected on disk")
 	}
-	add("P3", sum(fault.Kill, fault.Hold, fault.Lose, fault.Unplug), "crashes and power cuts, with every block read afterwards")
+	add("P3", crashes, "crashes and power cuts of hosts, with every block read afterwards")
 	add("P4", sum(fault.Steal, fault.Move), "gateway changes under load")
 	add("P4", int(p.probed.Load()), "epochs in which the protocol guarantees of stores and metadata were checked")
 	add("P9", len(p.fleet), "VMs migrated, stopped and started, with no stray instance left on a host")
-	add("P5", hosts, "replicas read completely and compared")
+	add("P5", hosts, "hosts on which all test blocks were read and compared")
 	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Unreadable), "disk corruptions and errors, with all stores scrubbed afterwards")
 	if _, fills := p.sc.Has("fill"); fills || p.rep.Fill != nil {
-		add("P7", p.x.Faults, "faults during which no client saw an error, other than for lack of space")
+		add("P7", underLoad, "faults during which no client saw an error, other than for lack of space")
 	} else {
-		add("P7", p.x.Faults, "faults during which no client saw an error")
+		add("P7", underLoad, "faults during which no client saw an error")
 	}
 	if p.own != nil {
-		add(ownGuarantee, p.x.Faults, "faults in rounds whose program and check succeeded")
+		add(ownGuarantee, p.x.Faults, "faults in rounds whose programs succeeded")
 	}
 	p.rep.PowerCuts += p.clients.cuts
 	if p.teller != nil {
 		add("P2", p.teller.restarts, "power cuts or losses of a guest's host, with all flushed data present afterwards")
-		add("P9", p.teller.restarts, "restarts of a guest that lost its host, with intact file systems and databases after each")
+		add("P9", p.teller.restarts, "restarts of a guest that lost its host, with no stray instance left on a host")
 		p.teller.restarts = 0
 		p.rep.Transactions = int(p.teller.acked.Load())
 	}

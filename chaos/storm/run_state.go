@@ -109,7 +109,7 @@ func (s *storm) newReport() *report.Report {
 	}
 	for i, round := range s.rounds {
 		if _, runs := round.Has("exec"); runs && r.Guarantee(ownGuarantee) == nil && (s.cfg.Round == 0 || i == (s.cfg.Round-1)%len(s.rounds)) {
-			r.Guarantees = append(r.Guarantees, &report.Guarantee{ID: ownGuarantee, Says: "your workload: its program and its check succeed", Asked: true})
+			r.Guarantees = append(r.Guarantees, &report.Guarantee{ID: ownGuarantee, Says: "your workload: the programs of the scenario's exec lines succeed", Asked: true})
 		}
 	}
 	for _, id := range asked {

@@ -97,6 +97,8 @@ func TestImpossibleDisksAreRefused(t *testing.T) {
 		{"play crashes system-disk", Config{Dir: "kept"}, "omit --continue"},
 		{"then system-slow host 1s", Config{}, "need the program nbdfuse"},
 		{"then cut host 1s", Config{}, "need the program"},
+		{"load fio", Config{}, "needs the program fio"},
+		{"load fio", Config{Remote: &remote.Config{}}, "needs the program fio"},
 	} {
 		t.Setenv("PATH", t.TempDir())
 		sc, err := scenario.Parse("x", c.text)
