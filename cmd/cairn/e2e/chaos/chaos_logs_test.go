@@ -31,4 +31,22 @@ func TestChaosRunSavesLogsOnFailure(t *testing.T) {
 	if logs, err := os.ReadFile(file[1]); err != nil || !strings.Contains(string(logs), "--- host-1.log\n") {
 		t.Errorf("%v: %s", err, logs)
 	}
+	name := strings.TrimSuffix(file[1], ".log")
+	logs, err := os.Stat(file[1])
+	if page, perr := os.Stat(name + ".html"); err != nil || perr != nil || logs.Mode() != page.Mode() {
+		t.Errorf("the logs and the report have different modes: %v, %v", err, perr)
+	}
+	if r := testkit.Run(t, testkit.Binary(t), "chaos", "run", "teatime", "--report", name); !strings.Contains(r.Err, "unknown scenario") {
+		t.Errorf("the next run refuses to replace the logs: %s", r.Err)
+	}
+}
+
+func TestChaosRunKeepsOtherLogs(t *testing.T) {
+	t.Parallel()
+	name := filepath.Join(t.TempDir(), "build")
+	if err := os.WriteFile(name+".log", []byte("the compiler's output"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r := testkit.Run(t, testkit.Binary(t), "chaos", "run", scenarioFile(t, small+"load exec false"), "--report", name)
+	testkit.WantText(t, r, "build.log already exists")
 }

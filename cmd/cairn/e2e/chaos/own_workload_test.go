@@ -87,7 +87,8 @@ func TestChaosScenariosAreShownAndValidated(t *testing.T) {
 		"load exec ./absent --now":    "cannot run ./absent",
 		"load exec echo 'a":           "is no shell command",
 		"verify exec true":            "add load exec",
-		"at 1s kill host-4":           "host-4",
+		"then kill host-4":            `"kill host-4" has no target`,
+		"load exec true":              "has no fault",
 		"round ; # two ; hosts 4":     `line 3, "hosts 4": all rounds share this`,
 		"round ; round ; at 1s burn ": "line 3",
 	} {
@@ -110,6 +111,9 @@ func TestChaosHistoriesAreCheckedAgain(t *testing.T) {
 		if r := testkit.Run(t, testkit.Binary(t), "chaos", "recheck", file); r.Status != status {
 			t.Errorf("a read of %v: %+v", read, r)
 		}
+	}
+	if r := testkit.Run(t, testkit.Binary(t), "chaos", "recheck", scenarioFile(t, `{"other":1}`)); r.Status != testkit.ExitUsage {
+		t.Errorf("another JSON file: %+v", r)
 	}
 	name := filepath.Join(dir, "report")
 	if err := (&report.Report{Version: report.Version, Replay: "cairn chaos run crashes --seed 3"}).Write(name); err != nil {

@@ -5,6 +5,7 @@ package chaos
 import (
 	"fmt"
 	"regexp"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -22,7 +23,7 @@ func chaosRecheckCommand() *cobra.Command {
 		Use: "recheck FILE", Short: "Check a saved I/O history again", Args: cobra.ExactArgs(1),
 		Long: `Check whether a single correct disk could have produced the history that a failed "cairn chaos run"
 or "cairn chaos check" has saved. A history has no power cuts, so any write that was lost in one
-counts as a violation.`,
+counts as a violation. A consistent history does not clear a run that another check has failed.`,
 		Example: "  cairn chaos recheck cairn-chaos.json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := refuseReport(args[0]); err != nil {
@@ -32,14 +33,14 @@ counts as a violation.`,
 			if err != nil {
 				return err
 			}
-			n := len(h.Ops())
-			if n == 0 {
-				return status.Errorf(status.Invalid, "%s has no operations: name the file that --out has written", ids.ShellWord(args[0]))
+			ops := h.Ops()
+			if !slices.ContainsFunc(ops, func(op check.Op) bool { return op.ReturnNs > 0 }) {
+				return status.Errorf(status.Invalid, "%s has no completed operations: name the file that --out has written", ids.ShellWord(args[0]))
 			}
 			if err := check.Linearizable(cmd.Context(), h); err != nil {
 				return err
 			}
-			return out.Result(map[string]int{"operations": n}, fmt.Sprintf("the history of %d operations is consistent", n))
+			return out.Result(map[string]int{"operations": len(ops)}, fmt.Sprintf("the history of %d operations is consistent", len(ops)))
 		},
 	})
 }

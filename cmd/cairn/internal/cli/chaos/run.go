@@ -199,7 +199,7 @@ func checkOutputs(history, report string) error {
 	if report == "" {
 		return err
 	}
-	return cmp.Or(err, command.CheckOutputFile(report+".json", reportStart),
+	return cmp.Or(err, command.CheckOutputFile(report+".json", reportStart), command.CheckOutputFile(report+".log", `--- \S+\.log\n`),
 		command.CheckOutputFile(report+".xml", `<\?xml.*\s*<testsuite`), command.CheckOutputFile(report+".html", `<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n`))
 }
 
@@ -209,7 +209,7 @@ func saveLogs(name, text string) error {
 		fmt.Fprintln(os.Stderr, "the daemons' logs are not kept without --report")
 		return nil
 	}
-	if err := os.WriteFile(name+".log", []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(name+".log", []byte(text), 0o666); err != nil {
 		return fmt.Errorf("cannot save the daemons' logs: %w", err)
 	}
 	fmt.Fprintf(os.Stderr, "the daemons' logs are in %s.log\n", name)

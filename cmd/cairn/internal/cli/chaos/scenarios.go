@@ -5,6 +5,7 @@ package chaos
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -68,6 +69,10 @@ and its own commands need. No cluster is started, and none of those commands is 
 			}
 			if err := cfg.Check(); err != nil {
 				return err
+			}
+			rounds, _ := cfg.Scenario.Rounds() // Check has reported the error
+			if !slices.ContainsFunc(rounds, func(r *scenario.Scenario) bool { return len(r.Script.Rules) > 0 }) {
+				return status.Errorf(status.Invalid, "%s has no fault, so its run cannot pass: add a line such as `then kill host`", ids.ShellWord(args[0]))
 			}
 			return out.Result(map[string]any{"name": cfg.Scenario.Name, "valid": true}, ids.ShellWord(args[0])+" is valid")
 		},
