@@ -4,6 +4,7 @@
 package storm
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -95,6 +96,19 @@ func (g *teller) begin(ctx context.Context) error {
 	return g.await(ctx, "the guest has started", 1)
 }
 
+// guest polls the guest until ctx ends, and watches for instances of it on hosts that have lost it.
+func (p *play) guest(ctx context.Context) error {
+	ctx, stop := context.WithCancel(ctx)
+	stray := make(chan error, 1)
+	go func() {
+		stray <- (&fleet{commands: p.teller.commands, names: []string{vmName}, mayStrand: true}).watch(ctx)
+		stop()
+	}()
+	err := p.teller.run(ctx)
+	stop()
+	return cmp.Or(<-stray, err)
+}
+
 // run polls the guest until ctx ends.
 func (g *teller) run(ctx context.Context) error {
 	defer g.hangUp()
@@ -128,6 +142,11 @@ func (g *teller) poll(ctx context.Context) error {
 	if out.Status == 9 {
 		return g.boot(whole)
 	}
+	return g.judgeProgress(out)
+}
+
+// judgeProgress checks a running guest's last acknowledged transaction, and its errors.
+func (g *teller) judgeProgress(out guest.Output) error {
 	first, rest, _ := strings.Cut(strings.TrimSpace(out.Text), "\n")
 	n, err := strconv.ParseInt(strings.TrimSpace(first), 10, 64)
 	switch {
@@ -137,7 +156,6 @@ func (g *teller) poll(ctx context.Context) error {
 		return fmt.Errorf("the guest acknowledged transaction %d, but now has only %d", g.acked.Load(), n)
 	}
 	g.acked.Store(max(g.acked.Load(), n))
-	g.done.Add(1)
 	return nil
 }
 
@@ -150,6 +168,11 @@ func (g *teller) boot(ctx context.Context) error {
 		g.hangUp()
 		return away(err)
 	}
+	return g.judgeBoot(out)
+}
+
+// judgeBoot checks the output of tellerScript.
+func (g *teller) judgeBoot(out guest.Output) error {
 	f := strings.Fields(out.Text)
 	if out.Status != 0 || len(f) < 4 {
 		return fmt.Errorf("the guest's file systems or databases cannot be reopened (status %d): %s", out.Status, out.Text)
@@ -209,6 +232,23 @@ func (g *teller) end(ctx context.Context) error {
 	if err := g.await(ctx, "the guest continues after the last fault", minTrades); err != nil {
 		return err
 	}
+	if err := g.alone(ctx); err != nil {
+		return err
+	}
 	_, err := g.ask(ctx, "vm", "stop", vmName)
 	return err
+}
+
+// alone checks that one instance of the guest is left after the faults.
+func (g *teller) alone(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, strayMost)
+	defer cancel()
+	err := g.r.Await(ctx, "the guest runs on one host", func(context.Context) (bool, string, error) {
+		on, err := g.r.MachinesOf(vmName)
+		return len(on) == 1, fmt.Sprint("it runs on ", on), err
+	})
+	if err != nil {
+		return broken{"P9", err}
+	}
+	return nil
 }

@@ -89,7 +89,7 @@ type play struct {
 
 	zeroed atomic.Int64 // number of cold blocks zeroed
 	filled report.Fill  // written only by the fill load until the attack is over
-	looked int          // replicas inspected on disk
+	looked int          // replicas whose ciphertext was inspected on disk
 	probed atomic.Int64 // completed epochs of the protocol load
 
 	mu sync.Mutex // guards x.Events
@@ -133,18 +133,19 @@ func (s *storm) boot(ctx context.Context, sc *scenario.Scenario) error {
 		s.teller = &teller{commands: newCommands(s.rig, 0), image: s.cfg.Guest}
 	}
 	s.teller.rate = cmp.Or(l.Rate, tellerRate)
-	if err := s.teller.begin(ctx); err != nil {
-		return broken{"P2", err}
-	}
-	return nil
+	return violates("P2", s.teller.begin(ctx))
 }
 
-// sideLoads lists the loads that keep no state between stages. A failure that names no guarantee is
+// sideLoads lists the loads that run only while faults are injected. A failure that names no guarantee is
 // attributed to the load's guarantee.
 var sideLoads = map[string]struct {
 	guarantee string
 	run       func(*play, context.Context) error
 }{
+	"metadata":  {"P8", func(p *play, ctx context.Context) error { return p.command.run(ctx, p.x.Seed) }},
+	"snapshots": {"P1", func(p *play, ctx context.Context) error { return p.snaps.run(ctx) }},
+	"fio":       {"P1", func(p *play, ctx context.Context) error { return p.fio.run(ctx) }},
+	"guest":     {"P2", (*play).guest},
 	"lifecycle": {"P1", (*play).lifecycle},
 	"fill":      {"P7", (*play).fill},
 	"protocol":  {"P7", (*play).protocol},
@@ -166,28 +167,16 @@ func (p *play) attack(round context.Context, most time.Duration) error {
 	background := func(guarantee string, f func() error) {
 		others.Go(func() {
 			if err := f(); err != nil {
-				failed(broken{cmp.Or(named(err), guarantee), err})
+				failed(violates(guarantee, err))
 			}
 		})
 	}
 	background("P4", func() error { return p.rig.linger(storm) })
-	if p.command != nil {
-		background("P8", func() error { return p.command.run(storm, p.x.Seed) })
-	}
-	if p.snaps != nil {
-		background("P1", func() error { return p.snaps.run(storm) })
-	}
 	background("P7", func() error { return p.thinCold(ctx, storm) })
 	for _, l := range p.sc.Loads {
 		if side, ok := sideLoads[l.Kind]; ok {
 			background(side.guarantee, func() error { return side.run(p, storm) })
 		}
-	}
-	if p.fio != nil {
-		background("P1", func() error { return p.fio.run(storm) })
-	}
-	if p.teller != nil {
-		background("P2", func() error { return p.teller.run(storm) })
 	}
 	var err error
 	if p.sc.InTurn {
@@ -309,6 +298,14 @@ type broken struct {
 
 func (b broken) Unwrap() error { return b.error }
 
+// violates attributes an error to a guarantee, unless it names one. A check that has timed out violates none.
+func violates(guarantee string, err error) error {
+	if err == nil || errors.Is(err, check.ErrUndecided) {
+		return err
+	}
+	return broken{cmp.Or(named(err), guarantee), err}
+}
+
 // named returns the guarantee that an error names as violated, or "".
 func named(err error) string {
 	b, _ := errors.AsType[broken](err)
@@ -328,9 +325,10 @@ func (s *storm) blame(x *report.Round, err error, h *check.History) {
 		return
 	}
 	s.rep.Guarantee(id).Broken = x.Failure
+	s.blameOthers(err)
 	if id == ownGuarantee {
-		lines := strings.SplitAfter(x.Output, "\n")
-		fmt.Fprintf(s.cfg.Talk, "the program's output ends with:\n%s", strings.Join(lines[max(0, len(lines)-shownLines):], ""))
+		lines := strings.Split(strings.TrimSuffix(x.Output, "\n"), "\n")
+		fmt.Fprintf(s.cfg.Talk, "the program's output ends with:\n%s\n", strings.Join(lines[max(0, len(lines)-shownLines):], "\n"))
 		return
 	}
 	if s.cfg.History == "" {
@@ -343,6 +341,18 @@ func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.History = s.cfg.History
 }
 
+// blameOthers records each violation that is joined in err, or an earlier round would leave its guarantee kept.
+func (s *storm) blameOthers(err error) {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		for _, part := range joined.Unwrap() {
+			s.blameOthers(part)
+		}
+	} else if g := s.rep.Guarantee(guaranteeOf(err)); g != nil && g.Broken == "" {
+		g.Broken = err.Error()
+	}
+}
+
+// guaranteeOf returns the guarantee that an error violates, or "" for a failure of the test itself.
 func guaranteeOf(err error) string {
 	var c clientError
 	switch {
