@@ -3,8 +3,6 @@ package lifecycle
 import (
 	"context"
 	"slices"
-
-	"github.com/cairnstore/cairn/meta/state"
 )
 
 // snapshotOperations change the layers of volumes.
@@ -78,16 +76,7 @@ func planRollback(r *round, a []string) *command {
 		return nil
 	}
 	refused := r.holder(a[0]) != "" || v.shrunkFrom > 0
-	args, undos := []string{"volume", "rollback", v.name + "@" + a[1]}, 0
-	for _, l := range r.seen(a[0]).GetLayers() {
-		if l.Owner == state.OwnerRollback {
-			undos++
-		}
-	}
-	if undos >= state.MaxRollbackSnapshots {
-		args = append(args, "--no-undo")
-	}
-	return &command{args: args, volumes: a[:1], unlisted: true, refused: refused,
+	return &command{args: []string{"volume", "rollback", v.name + "@" + a[1]}, volumes: a[:1], unlisted: true, refused: refused,
 		promised: !refused && !snapshotsOf(r.seen(a[0]))[a[1]].OverCut,
 		effect: onVolume(a[0], func(v *volume) {
 			if s, ok := v.snapshots[a[1]]; ok {

@@ -17,8 +17,8 @@ import (
 const (
 	lookEvery = 100 * time.Millisecond // at the store; each look also shows the client that the server is alive
 	// stuckAfter is the age of a disk operation that counts as a hang if the connection serves other stores.
-	// Gateways exclude the replica then, and would soon exclude those that wait behind it.
-	stuckAfter = time.Second
+	// Gateways would exclude the replicas that wait behind it after a second.
+	stuckAfter = 500 * time.Millisecond
 	hungAfter  = 30 * time.Second // otherwise, as in `cairn status`; also for a store that is silent without such an operation
 )
 

@@ -5,11 +5,11 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -19,8 +19,8 @@ const (
 	OwnerRollback = "rollback"
 	// RollbackKeep is how long it stays, unless the minimum undelete period is longer.
 	RollbackKeep = 24 * time.Hour
-	// MaxRollbackSnapshots limits them for one volume.
-	MaxRollbackSnapshots = 16
+	// ReservedUndos is how many of them a volume can always have. Further ones count towards MaxSnapshots.
+	ReservedUndos = 16
 
 	rollbackUndoFormat = 9
 )
@@ -51,13 +51,15 @@ func (a *apply) keepsReplaced(v *pb.Volume) bool {
 }
 
 // checkUndoRoom refuses another undo of a volume that has as many as it may.
-func checkUndoRoom(v *pb.Volume) error {
-	kept := rollbackLayers(v)
-	if len(kept) < MaxRollbackSnapshots {
-		return nil
+func (a *apply) checkUndoRoom(v *pb.Volume) error {
+	switch n := CountSnapshots(v); {
+	case n.Undos < ReservedUndos:
+		return a.checkRoomFor(v, OwnerRollback, len(v.Layers)+1)
+	case n.Users >= MaxSnapshots:
+		return status.Errorf(status.TooBig, "volume %s has no room to keep its present contents, beside those of %d earlier rollbacks: delete a snapshot "+
+			"that you do not need (`cairn snapshot ls %[1]s --all` lists them), or add --no-undo to discard the present contents", v.Name, n.Undos)
 	}
-	return status.Errorf(status.TooBig, "volume %s keeps what %d rollbacks have replaced, which is the limit: delete the oldest with `cairn snapshot rm %s`, "+
-		"or add --no-undo to discard its present contents", v.Name, len(kept), ids.SnapshotName(v.Name, kept[0].Name))
+	return a.checkRoomFor(v, "", len(v.Layers)+1)
 }
 
 // keepReplaced makes a snapshot of the top layer that v had before its rollback.
@@ -80,33 +82,49 @@ func rollbackExpiry(kv KV, l *pb.Layer) int64 {
 	return l.CreatedUnixNs + max(int64(RollbackKeep), MinimumRetention(kv)*1e9)
 }
 
-// expiring returns the rollbackLayers that nothing uses. The layers of a deleted or closed volume must not change.
-func expiring(kv KV, v *pb.Volume) []*pb.Layer {
+// unheld returns the rollbackLayers without a hold. It returns none of a deleted or closed volume, whose layers must not change.
+func unheld(v *pb.Volume) []*pb.Layer {
 	if v.GetDeletedUnixNs() > 0 || v.GetRestoredUnixNs() > 0 {
 		return nil
 	}
-	return slices.DeleteFunc(rollbackLayers(v), func(l *pb.Layer) bool {
-		return len(l.Holds) > 0 || slices.ContainsFunc(cloneVolumes(kv, v), func(c *pb.Volume) bool { return c.Origin.GetLayer() == l.Id })
-	})
+	return slices.DeleteFunc(rollbackLayers(v), func(l *pb.Layer) bool { return len(l.Holds) > 0 })
 }
 
-// listRollbacks sets the deadlines of a volume that is being stored.
-func listRollbacks(kv KV, v *pb.Volume) {
-	for _, l := range expiring(kv, v) {
-		kv.Set(key(tDue, uint64(rollbackExpiry(kv, l)), v.Id), []byte{})
+// expiring returns those of unheld that no clone reads. It reads all clones of v.
+func expiring(kv KV, v *pb.Volume) []*pb.Layer {
+	layers := unheld(v)
+	if len(layers) > 0 {
+		for _, c := range cloneVolumes(kv, v) {
+			layers = slices.DeleteFunc(layers, func(l *pb.Layer) bool { return l.Id == c.Origin.GetLayer() })
+		}
+	}
+	return layers
+}
+
+// listRollbacks keeps the deadline of a volume that changes from old, which may be nil, to v.
+func listRollbacks(kv KV, old, v *pb.Volume) {
+	if !slices.EqualFunc(unheld(old), unheld(v), func(x, y *pb.Layer) bool { return x.Id == y.Id }) {
+		listNextExpiry(kv, v)
+	}
+}
+
+func listNextExpiry(kv KV, v *pb.Volume) {
+	if layers := expiring(kv, v); len(layers) > 0 {
+		first := slices.MinFunc(layers, func(x, y *pb.Layer) int { return cmp.Compare(x.CreatedUnixNs, y.CreatedUnixNs) })
+		kv.Set(key(tDue, uint64(rollbackExpiry(kv, first)), v.Id), []byte{})
 	}
 }
 
 // expireRollbacks stores v, which may be nil, without the snapshots whose time is over.
 func (a *apply) expireRollbacks(v *pb.Volume) {
-	kept := expiring(a.kv, v)
-	for _, l := range kept {
-		if rollbackExpiry(a.kv, l) <= a.now {
-			a.dropSnapshot(v, l)
-		}
+	over := slices.DeleteFunc(expiring(a.kv, v), func(l *pb.Layer) bool { return rollbackExpiry(a.kv, l) > a.now })
+	for _, l := range over {
+		a.dropSnapshot(v, l)
 	}
-	if len(kept) > 0 { // also if the minimum has grown, for the new deadline
+	if len(over) > 0 {
 		put(a.kv, key(tVolume, v.Id), v)
+	} else { // the minimum has grown, or a clone reads the oldest
+		listNextExpiry(a.kv, v)
 	}
 }
 

@@ -88,15 +88,46 @@ func TestRollbackKeepsForTheUndeletePeriod(t *testing.T) {
 
 func TestRollbackDisplacesNoUndo(t *testing.T) {
 	c := beforeRollback(t, Format)
-	for range MaxRollbackSnapshots {
-		c.ok(rollback("v", "s"))
+	c.ok(attach("v", "host-1", false))
+	c.seedSnapshots(MaxSnapshots-2, "")
+	c.ok(detachOf(c.volume("v")))
+	for i := range int64(ReservedUndos + 1) {
+		c.ok(at(rollback("v", "s"), i*int64(time.Second)))
 	}
-	c.rejected(rollback("v", "s"), status.TooBig, "cairn snapshot rm v@before-rollback-1`", "--no-undo")
+	kept := rollbackLayers(c.volume("v"))
+	c.rejected(rollback("v", "s"), status.TooBig, "17 earlier rollbacks", "--no-undo")
 	c.ok(commandOf(&pb.RollbackVolume{Volume: "v", Snapshot: "s", NoUndo: true}))
-	c.ok(commandOf(&pb.DeleteSnapshot{Volume: "v", Name: "before-rollback-1"}))
-	c.ok(rollback("v", "s"))
-	c.wantKept(2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18)
+	if now := rollbackLayers(c.volume("v")); len(now) != len(kept) || now[0].Id != kept[0].Id {
+		t.Errorf("a rollback without an undo leaves %v", now)
+	}
+	c.ok(commandOf(&pb.DeleteSnapshot{Volume: "v", Name: kept[0].Name}))
+	c.ok(cloneOf("v", kept[1].Name, "clone"))
+	c.ok(at(rollback("v", "s"), int64(20*time.Second)))
+	for second := range int64(30) {
+		c.tick(int64(RollbackKeep) + second*int64(time.Second))
+	}
+	c.wantKept(kept[1].Id)
 	c.audit()
+}
+
+// readCounter counts the reads of single keys.
+type readCounter struct {
+	KV
+	reads int
+}
+
+func (r *readCounter) Get(k []byte) []byte { r.reads++; return r.KV.Get(k) }
+
+func TestStoringAVolumeWithAnUndoReadsNoClones(t *testing.T) {
+	c := beforeRollback(t, Format)
+	c.ok(rollback("v", "s"))
+	for i := range 50 {
+		c.ok(cloneOf("v", "s", fmt.Sprint("clone-", i)))
+	}
+	v, kv := c.volume("v"), &readCounter{KV: c.kv}
+	if put(kv, key(tVolume, v.Id), v); kv.reads >= 50 {
+		t.Errorf("%d reads", kv.reads)
+	}
 }
 
 func TestAnotherTenantDoesNotGetWhatARollbackKeeps(t *testing.T) {
@@ -140,7 +171,7 @@ func TestLastLayersAreForRollbacksAndExports(t *testing.T) {
 	c.seedSnapshots(wire.MaxLayers-spareLayers[""]-len(c.volume("v").Layers), OwnerBackup)
 	c.rejected(prepareFor(c.volume("v"), OwnerBackup), status.TooBig)
 	c.ok(detachOf(c.volume("v")))
-	for range MaxRollbackSnapshots {
+	for range ReservedUndos {
 		c.ok(rollback("v", "s"))
 	}
 	c.ok(attach("v", "host-1", false))
@@ -156,7 +187,7 @@ func TestVMRollbackAtTheLimitOfUndos(t *testing.T) {
 	c.ok(prepare(v, v.Top))
 	c.ok(commandOf(&pb.SnapshotVM{Vm: "web", Revision: vm.Revision, Snapshots: &pb.NameSnapshots{Name: "t", Cuts: []*pb.Cut{{VolumeId: v.Id, Layer: v.Top, SizeBytes: v.SizeBytes}}}}))
 	c.ok(detachOf(v))
-	for range MaxRollbackSnapshots {
+	for range ReservedUndos + MaxSnapshots - 2 {
 		c.ok(commandOf(&pb.RollbackVM{Vm: "web", Snapshot: "t"}))
 	}
 	c.rejected(commandOf(&pb.RollbackVM{Vm: "web", Snapshot: "t"}), status.TooBig, "--no-undo")

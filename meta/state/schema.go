@@ -90,7 +90,7 @@ func put(kv KV, k []byte, m proto.Message) {
 		recount(kv, old, v)
 		listWanting(kv, old, v)
 		listExports(kv, old, v)
-		listRollbacks(kv, v)
+		listRollbacks(kv, old, v)
 	}
 	kv.Set(k, b)
 }

@@ -232,15 +232,12 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 		}
 	}
 	before, keep := proto.CloneOf(v), !op.NoUndo && a.keepsReplaced(v)
-	if err := checkUndoRoom(v); keep && err != nil {
-		return nil, err
-	}
 	if keep && l.OverCut && l.SizeBytes < v.SizeBytes {
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s was taken while the volume was shrunk, and a rollback would destroy the rest "+
 			"beyond any undo: clone the snapshot, or first shrink the volume to %s and make that final", l.Name, v.Name, ids.FormatSize(l.SizeBytes))
 	}
 	if FormatOf(a.kv) < 7 || keep { // older nodes count the old top even if it goes
-		if err := a.checkRoomFor(v, OwnerRollback, len(v.Layers)+1); err != nil {
+		if err := a.checkUndoRoom(v); err != nil {
 			return nil, err
 		}
 	}

@@ -49,6 +49,7 @@ func ReservedLayers(limit int) int { return limit / 15 }
 // SnapshotCounts says what a volume's layers are used for.
 type SnapshotCounts struct {
 	Users, Clones int // snapshots that count towards MaxSnapshots and MaxCloneSnapshots
+	Undos         int // of rollbacks; those beyond ReservedUndos are among Users too
 	Others        int // snapshots of backups, policies, tasks and exports
 	Deleted       int // layers of deleted snapshots that have not been merged
 	Holds         int // of the snapshot that has most
@@ -61,7 +62,11 @@ func CountSnapshots(v *pb.Volume) (n SnapshotCounts) {
 		switch {
 		case AwaitsMerge(l):
 			n.Deleted++
-		case l.State != pb.LayerState_LAYER_STATE_SNAPSHOT || l.Owner == OwnerRollback:
+		case l.State != pb.LayerState_LAYER_STATE_SNAPSHOT:
+		case l.Owner == OwnerRollback:
+			if n.Undos++; n.Undos > ReservedUndos {
+				n.Users++
+			}
 		case OwnerOf(l) == "":
 			n.Users++
 		case OwnerOf(l) == OwnerClone:
@@ -105,7 +110,8 @@ func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
 	}
 	switch n := CountSnapshots(v); {
 	case owner == "" && n.Users >= MaxSnapshots:
-		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d snapshots: delete some with `cairn snapshot rm`", v.Name, MaxSnapshots)
+		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d snapshots: delete some with `cairn snapshot rm`%s", v.Name, MaxSnapshots,
+			map[bool]string{true: "; `cairn snapshot ls --all` also lists those that rollbacks keep"}[n.Undos > ReservedUndos])
 	case owner == OwnerExport && len(exportLayers(v)) >= MaxExportSnapshots:
 		return status.Errorf(status.TooBig, "volume %s already has the snapshots of %d exports, which is the limit: wait until one has ended", v.Name, MaxExportSnapshots)
 	case owner == OwnerClone && n.Clones >= MaxCloneSnapshots:
@@ -117,7 +123,7 @@ func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
 
 // spareLayers is how many of the reserved layers an owner must leave to those that are more urgent. A
 // rollback adds its layer before it gives up the top one. The key "" stands for the remaining owners.
-var spareLayers = map[string]int{OwnerExport: 0, OwnerRollback: MaxExportSnapshots, "": MaxExportSnapshots + MaxRollbackSnapshots + 1}
+var spareLayers = map[string]int{OwnerExport: 0, OwnerRollback: MaxExportSnapshots, "": MaxExportSnapshots + ReservedUndos + 1}
 
 // checkRoomFor is checkLayerRoom for an owner's snapshot.
 func (a *apply) checkRoomFor(v *pb.Volume, owner string, layers int) error {

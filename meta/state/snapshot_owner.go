@@ -195,6 +195,6 @@ func (a *apply) dropCloneBase(o *pb.Origin) {
 		a.dropSnapshot(v, l)
 		put(a.kv, key(tVolume, v.Id), v)
 	} else if l.GetOwner() == OwnerRollback { // it may have expired meanwhile
-		listRollbacks(a.kv, v)
+		listNextExpiry(a.kv, v)
 	}
 }

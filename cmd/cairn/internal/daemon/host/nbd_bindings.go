@@ -34,17 +34,23 @@ func (c *bindingsCopy) save() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	b, err := c.of.MarshalJSON()
-	if c.err = err; string(b) != "[]" {
-		if c.err = errors.Join(err, os.MkdirAll(filepath.Dir(c.path), 0o700)); c.err == nil {
-			c.err = linux.Replace(c.path, b)
+	if string(b) == "[]" {
+		if c.err = os.Remove(c.path); errors.Is(c.err, fs.ErrNotExist) {
+			c.err = nil
 		}
-		if c.err == nil {
-			return
-		}
+	} else if c.err = errors.Join(err, os.MkdirAll(filepath.Dir(c.path), 0o700)); c.err == nil {
+		c.err = linux.Replace(c.path, b)
 	}
-	if err := os.Remove(c.path); !errors.Is(err, fs.ErrNotExist) { // an outdated copy would overrule the system disk
-		c.err = errors.Join(c.err, err)
+}
+
+// yield removes an outdated copy, which would overrule the system disk. It is called once that is current.
+func (c *bindingsCopy) yield() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, err := os.Stat(c.path); c.err == nil || err != nil {
+		return nil
 	}
+	return os.Remove(c.path)
 }
 
 // load reads the copy, unless it was last saved before a time.
@@ -76,10 +82,15 @@ func (h *Host) keepBindings() {
 	h.bindings.Hint = ", or admit a new one with `cairn volume attach --forget-clients`"
 	h.bindings.Changed = func() { inMemory.save(); h.gw.SaveBindings() }
 	h.bindings.AwaitSaved = func(lasting bool) error {
-		if lasting && !h.mayRollBack() { // the running guests of release 1.2.0 all count as new
-			return h.gw.CheckSaved(lastingSaveWait)
+		lasting = lasting && !h.mayRollBack() // the running guests of release 1.2.0 all count as new
+		wait := time.Second
+		if lasting {
+			wait = lastingSaveWait
 		}
-		if err := h.gw.CheckSaved(time.Second); !inMemory.current() {
+		switch err := h.gw.CheckSaved(wait); {
+		case err == nil:
+			return inMemory.yield()
+		case lasting || !inMemory.current():
 			return err
 		}
 		return nil

@@ -29,8 +29,11 @@ func TestOutdatedCopyOfBindingsIsNotRead(t *testing.T) {
 	}
 	bindings = json.RawMessage(`["a","b"]`)
 	c.save()
-	if err := c.load(&loaded, time.Time{}); c.current() || !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("after a failed save, it reads %s, %v", loaded, err)
+	if err := c.load(&loaded, time.Time{}); c.current() || err != nil {
+		t.Errorf("while the system disk may lack its bindings: %v", err)
+	}
+	if err := errors.Join(c.yield(), c.load(&loaded, time.Time{})); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("once the system disk is current, it reads %s, %v", loaded, err)
 	}
 }
 
