@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -48,8 +47,8 @@ func MigrationCancelled(q *pb.VMQueue) bool {
 // FromOlderDriver reports whether a task is a stored one of an early CSI driver, which marked only the summary.
 func FromOlderDriver(t *pb.Task) bool { return strings.HasSuffix(t.Summary, " for Kubernetes") }
 
-var linkDownText = lazy.Regexp(`^link \S+ is `)
+var linkDownText = regexp.MustCompile(`^link \S+ is `)
 
 // LinkIsDown reports whether a problem from netplane.Plan says that a link is switched off or has
 // no carrier. The released signature of that function has only texts.
-func LinkIsDown(problem string) bool { return linkDownText().MatchString(problem) }
+func LinkIsDown(problem string) bool { return linkDownText.MatchString(problem) }
