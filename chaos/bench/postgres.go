@@ -89,7 +89,7 @@ func (p *postgres) start(ctx context.Context, bed *testbed.Bed, uri string, scal
 		return err
 	}
 	bed.Defer(func() error { return errors.Join(server.Signal(syscall.SIGQUIT), stopProgram(server)) }) // without a checkpoint
-	wait := machines.Wait{Logs: func() string { return machines.Tails(log) }}
+	wait := machines.Wait{While: server, Logs: func() string { return machines.Tails(log) }}
 	if err := wait.Until(ctx, "PostgreSQL is ready", func() error { return p.run(ctx, "pg_isready") }); err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/status"
@@ -132,19 +133,15 @@ func startProgram(ctx context.Context, name, network, addr string, argv ...strin
 	if err != nil {
 		return nil, fmt.Errorf("cannot start %s: %w", name, err)
 	}
-	err = cluster.Poll(ctx, 20*time.Millisecond, startMaxWait, name+" accepts connections at "+addr, func() (bool, error) {
-		if c, err := net.Dial(network, addr); err == nil {
-			return true, c.Close()
+	err = machines.Wait{Every: 20 * time.Millisecond, Timeout: startMaxWait, While: p}.Until(ctx, name+" accepts connections at "+addr, func() error {
+		c, err := net.Dial(network, addr)
+		if err != nil {
+			return err
 		}
-		select {
-		case <-p.Exited():
-			return false, fmt.Errorf("%s exited during startup: %w: %s", name, p.Wait(), stderr.String())
-		default:
-			return false, nil
-		}
+		return machines.Final(c.Close())
 	})
 	if err != nil {
-		return nil, errors.Join(err, stopProgram(p))
+		return nil, fmt.Errorf("%w: %s", errors.Join(err, stopProgram(p)), &stderr)
 	}
 	return p, nil
 }

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // commandMaxWait is the default timeout of a command.
@@ -217,16 +217,12 @@ func (c *Cluster) ShowVM(ctx context.Context, name string) (vm VM, err error) {
 // Poll calls ok at the given interval until it returns true or an error, ctx ends, or the time most
 // has passed. what describes the condition, for the timeout error.
 func Poll(ctx context.Context, every, most time.Duration, what string, ok func() (bool, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, most)
-	defer cancel()
-	for {
+	return machines.Wait{Every: max(every, 1), Timeout: max(most, 1)}.Until(ctx, what, func() error {
 		if done, err := ok(); done || err != nil {
-			return err
+			return machines.Final(err)
 		}
-		if err := linux.Sleep(ctx, every); err != nil {
-			return fmt.Errorf("timed out waiting until %s (%w)", what, err)
-		}
-	}
+		return errors.New("not yet")
+	})
 }
 
 // askEvery is the polling interval of Await.
@@ -235,7 +231,8 @@ const askEvery = 200 * time.Millisecond
 // Await polls ok until it returns true, and retries after errors. If ctx ends first, the error
 // includes the last state that ok reported.
 func (c *Cluster) Await(ctx context.Context, what string, ok func(context.Context) (bool, string, error)) error {
-	for saw := ""; ; {
+	saw := ""
+	return machines.Wait{Every: askEvery, Timeout: machines.Forever}.Until(ctx, what, func() error {
 		done, now, err := ok(ctx)
 		switch {
 		case err == nil && done:
@@ -245,12 +242,8 @@ func (c *Cluster) Await(ctx context.Context, what string, ok func(context.Contex
 		case ctx.Err() == nil: // a cancelled poll is less informative than the one before it
 			saw = err.Error()
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("timed out waiting until %s (%w); last: %s", what, ctx.Err(), saw)
-		case <-time.After(askEvery):
-		}
-	}
+		return errors.New(saw)
+	})
 }
 
 // InSync reports whether every host is up and every member of the volume is in sync, according to

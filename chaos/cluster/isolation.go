@@ -18,7 +18,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/cell"
 	"github.com/cairnstore/cairn/chaos/rig/hub"
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -111,22 +111,18 @@ func newBoot(run, name string) error {
 
 // wire waits until the cluster has chosen its ports, and routes each port to its node.
 func (c *Cluster) wire(ctx context.Context) error {
-	dir := c.Dir()
-	for {
-		ports, ok, err := portsOf(filepath.Join(dir, "cluster.json"))
-		if err != nil {
-			return err
-		}
-		if ok {
-			if err := c.hub.Join(ports); err != nil {
-				return err
-			}
-			return os.WriteFile(filepath.Join(dir, "run", "wired"), nil, 0o600)
-		}
-		if err := linux.Sleep(ctx, 10*time.Millisecond); err != nil {
-			return err
-		}
+	var ports map[string][]string
+	err := Poll(ctx, 10*time.Millisecond, machines.Forever, "the nodes have ports", func() (ok bool, err error) {
+		ports, ok, err = portsOf(filepath.Join(c.Dir(), "cluster.json"))
+		return ok, err
+	})
+	if err != nil {
+		return err
 	}
+	if err := c.hub.Join(ports); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(c.run(), "wired"), nil, 0o600)
 }
 
 // lendKeys lets this process's commands use the daemons' credentials, as they can on a single

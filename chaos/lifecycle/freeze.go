@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // freezeAttempt is how long the threads of a process get to stop.
@@ -28,23 +28,14 @@ func freeze(ctx context.Context, d *daemon) error {
 // stopThreads resumes the process between attempts, because a thread may wait in the kernel for one that
 // has stopped. Closing a KVM guest, as the accelerator probe does, waits for a worker thread of the process.
 func stopThreads(ctx context.Context, signal func(syscall.Signal), running func() bool) error {
-	ctx, cancel := context.WithTimeout(ctx, commandWait)
-	defer cancel()
-	for {
+	return machines.Wait{Every: freezeAttempt / 10, Timeout: commandWait}.Retry(ctx, func() error {
 		signal(syscall.SIGSTOP)
-		for range freezeAttempt / time.Millisecond {
-			if !running() {
-				return nil
-			}
-			if err := linux.Sleep(ctx, time.Millisecond); err != nil {
-				return err
-			}
+		err := machines.Wait{Every: time.Millisecond, Timeout: freezeAttempt}.UntilTrue(ctx, "no thread runs", func() bool { return !running() })
+		if err != nil {
+			signal(syscall.SIGCONT)
 		}
-		signal(syscall.SIGCONT)
-		if err := linux.Sleep(ctx, freezeAttempt/10); err != nil {
-			return err
-		}
-	}
+		return err
+	})
 }
 
 func threadsRun(pid int) bool {

@@ -13,8 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/linux"
-	"github.com/cairnstore/cairn/internal/retry"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -199,32 +198,25 @@ func inOrder(ctx context.Context, calls ...func(context.Context) error) error {
 	return nil
 }
 
-// A finalError makes the function eventually return without retrying.
-type finalError struct{ error }
-
-func final(err error) error {
-	if err == nil {
-		return nil
-	}
-	return finalError{err}
-}
+// final marks an error with which the function eventually returns without retrying.
+func final(err error) error { return machines.Final(err) }
 
 // eventually repeats a check until it passes, and returns its last error if it does not.
 func (r *round) eventually(ctx context.Context, check func() error) error {
-	end := time.Now().Add(r.patience)
-	backoff := retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}
-	for pause := backoff.First; ; pause = backoff.Next(pause) {
-		err := check()
-		if f, ok := errors.AsType[finalError](err); ok {
-			return f.error
+	again := false
+	err := machines.Wait{Every: 20 * time.Millisecond, Growth: 1, Timeout: r.patience}.Retry(ctx, func() error {
+		if again {
+			if err := r.checkDaemons(); err != nil {
+				return final(err)
+			}
 		}
-		if err == nil || ctx.Err() != nil || time.Now().After(end) {
-			return err
-		}
-		if err := errors.Join(r.checkDaemons(), linux.Sleep(ctx, pause)); err != nil {
-			return err
-		}
+		again = true
+		return check()
+	})
+	if err != nil {
+		return cmp.Or(ctx.Err(), err)
 	}
+	return nil
 }
 
 // insist runs a command until it succeeds, and returns its output.

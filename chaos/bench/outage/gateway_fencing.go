@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/internal/together"
 )
@@ -214,10 +215,8 @@ func deadGateway(ctx context.Context, l *lab) error {
 		old, next, third := hosts[at%3], hosts[(at+1)%3], hosts[(at+2)%3]
 		at += 2
 		l.begin(ctx, load)
-		for load.Waiting() < 60 {
-			if err := errors.Join(l.alive(), linux.Sleep(ctx, time.Millisecond)); err != nil {
-				return err
-			}
+		if err := cluster.Poll(ctx, time.Millisecond, settleMaxFor, "60 operations are in flight", func() (bool, error) { return load.Waiting() >= 60, l.alive() }); err != nil {
+			return err
 		}
 		// Stop the clients: the restarted gateway would serve them until the takeover.
 		if err := errors.Join(l.Kill(old), l.stop()); err != nil {

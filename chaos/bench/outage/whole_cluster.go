@@ -9,26 +9,19 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // firstAnswer returns the time until the first completion of an operation issued at or after
 // fromNs.
 func (l *lab) firstAnswer(ctx context.Context, fromNs int64) (time.Duration, error) {
-	history := l.loads[0].History()
-	ctx, cancel := context.WithTimeout(ctx, settleMaxFor)
-	defer cancel()
-	for {
-		if at, ok := history.FirstAnswer(fromNs); ok {
-			return time.Duration(at - fromNs), nil
-		}
-		if err := linux.Sleep(ctx, 5*time.Millisecond); err != nil {
-			return 0, fmt.Errorf("no I/O completed within %v: %w", settleMaxFor, err)
-		}
-		if err := l.alive(); err != nil {
-			return 0, err
-		}
-	}
+	var at int64
+	err := cluster.Poll(ctx, 5*time.Millisecond, settleMaxFor, "an operation completes", func() (ok bool, _ error) {
+		at, ok = l.loads[0].History().FirstAnswer(fromNs)
+		return ok, l.alive()
+	})
+	return time.Duration(at - fromNs), err
 }
 
 // killAll kills all hosts' processes, which their supervisor starts again, and records the time until

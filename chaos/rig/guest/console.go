@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -64,18 +64,16 @@ type Output struct {
 
 // Open waits for a console's socket, connects, and starts reading. It sends nothing; see Login.
 func Open(ctx context.Context, socket string) (*Console, error) {
-	var d net.Dialer
-	for {
-		conn, err := d.DialContext(ctx, "unix", socket)
-		if err == nil {
-			c := &Console{conn: conn, fresh: make(chan struct{}, 1)}
-			c.wg.Go(c.read)
-			return c, nil
-		}
-		if linux.Sleep(ctx, dialEvery) != nil {
-			return nil, status.Errorf(status.Timeout, "no guest console at %s: %w", socket, err)
-		}
+	c := &Console{fresh: make(chan struct{}, 1)}
+	err := machines.Wait{Every: dialEvery, Timeout: machines.Forever}.Retry(ctx, func() (err error) {
+		c.conn, err = new(net.Dialer).DialContext(ctx, "unix", socket)
+		return err
+	})
+	if err != nil {
+		return nil, status.Errorf(status.Timeout, "no guest console at %s: %w", socket, err)
 	}
+	c.wg.Go(c.read)
+	return c, nil
 }
 
 // Dial calls Open and Login. It returns once the guest accepts commands.

@@ -156,6 +156,15 @@ func (p *Process) Stop(most time.Duration) error {
 	return status.Errorf(status.Timeout, "process %d (%s) did not stop within %v of SIGTERM", p.Pid(), p.cmd.Path, most)
 }
 
+func (p *Process) hasExited() bool {
+	select {
+	case <-p.exited:
+		return true
+	default:
+		return false
+	}
+}
+
 func (p *Process) exitsWithin(timeout time.Duration) bool {
 	select {
 	case <-p.exited:

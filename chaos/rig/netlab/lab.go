@@ -24,6 +24,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/netplane"
@@ -233,15 +234,14 @@ func (n *node) routesOf(protocol int) (out []netlink.Route, err error) {
 // both families, and returns how long that took.
 func (l *Lab) Converged(ctx context.Context) (time.Duration, error) {
 	start := time.Now()
-	for {
+	err := machines.Wait{Every: 20 * time.Millisecond, Timeout: machines.Forever}.Retry(ctx, func() error {
 		missing, err := l.missing()
 		if err != nil || missing == "" {
-			return time.Since(start), err
+			return machines.Final(err)
 		}
-		if linux.Sleep(ctx, 20*time.Millisecond) != nil {
-			return 0, status.Errorf(status.Timeout, "the fabric has not converged: %s", missing)
-		}
-	}
+		return status.Errorf(status.Timeout, "the fabric has not converged: %s", missing)
+	})
+	return time.Since(start), err
 }
 
 func (l *Lab) missing() (string, error) {

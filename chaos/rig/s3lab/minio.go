@@ -14,6 +14,8 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // Bucket is the bucket that a new Server has. It has no versions.
@@ -60,12 +62,7 @@ func StartMinIO(ctx context.Context, program, dir string) (*Server, error) {
 		_ = cmd.Process.Kill() // it may have ended
 		<-ended
 	}
-	for {
-		if err = c.MakeBucket(ctx, Bucket, minio.MakeBucketOptions{}); err == nil || ctx.Err() != nil {
-			break
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
+	err = machines.Wait{Every: 20 * time.Millisecond, Timeout: machines.Forever}.Retry(ctx, func() error { return c.MakeBucket(ctx, Bucket, minio.MakeBucketOptions{}) })
 	if err == nil {
 		s.Proxy, err = StartProxy("http://" + addr)
 	}

@@ -5,7 +5,6 @@ package sick
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -79,22 +78,8 @@ func (d *drive) startFUSE(ctx context.Context) (err error) {
 	if d.fuse, err = machines.StartDaemon(cmd, log, nil); err != nil {
 		return err
 	}
-	exited := false
-	err = machines.Wait{Every: 5 * time.Millisecond}.Until(ctx, "nbdfuse is ready", func() error {
-		select {
-		case <-d.fuse.Exited():
-			exited = true
-			return nil
-		default:
-			_, err := os.Stat(filepath.Join(d.dir, "ready"))
-			return err
-		}
-	})
-	if exited {
-		out, err := os.ReadFile(log)
-		return errors.Join(fmt.Errorf("nbdfuse has exited: %s", out), err)
-	}
-	return err
+	wait := machines.Wait{Every: 5 * time.Millisecond, While: d.fuse, Logs: func() string { return machines.Tails(log) }}
+	return wait.Until(ctx, "nbdfuse is ready", func() error { return unix.Access(filepath.Join(d.dir, "ready"), unix.F_OK) })
 }
 
 func (d *drive) close() (err error) {

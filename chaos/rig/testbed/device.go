@@ -13,7 +13,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -80,15 +79,8 @@ func (b *Bed) MountExport(ctx context.Context, uri, dir string) (err error) {
 		return err
 	}
 	b.Defer(fuse.Kill)
-	err = cluster.Poll(ctx, 10*time.Millisecond, time.Minute, "nbdfuse is ready", func() (bool, error) {
-		select {
-		case <-fuse.Exited():
-			return false, fmt.Errorf("nbdfuse has exited\n%s", machines.Tails(log))
-		default:
-			return unix.Access(ready, unix.F_OK) == nil, nil
-		}
-	})
-	if err != nil {
+	wait := machines.Wait{Every: 10 * time.Millisecond, Timeout: time.Minute, While: fuse, Logs: func() string { return machines.Tails(log) }}
+	if err := wait.Until(ctx, "nbdfuse is ready", func() error { return unix.Access(ready, unix.F_OK) }); err != nil {
 		return err
 	}
 	file, err := os.OpenFile(fmt.Sprintf("/proc/%d/root%s", fuse.Pid(), disk), os.O_RDWR|unix.O_DIRECT, 0)

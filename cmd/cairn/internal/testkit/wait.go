@@ -1,12 +1,15 @@
 package testkit
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // The pause between two polls grows with the time waited, because most polls start a process.
@@ -42,14 +45,13 @@ func until(t *testing.T, timeout time.Duration, what string, ok func() bool) {
 	if os.Getenv("CAIRN_KVM_KERNEL") != "" { // on the emulated machine, polls would take most of the CPU time
 		first = pauseMax
 	}
-	for begun := time.Now(); !ok(); time.Sleep(min(first+time.Since(begun)/8, pauseMax)) {
-		if time.Since(begun) < timeout {
-			continue
-		}
-		if v, ran := lastRun.Load(t); ran {
-			last := v.(finishedRun)
-			what += fmt.Sprintf("\nlast command: %s\nexit status: %d\nerror: %s\noutput: %.8000s", strings.Join(last.args, " "), last.result.Status, last.result.Err, last.result.Out)
-		}
-		t.Fatalf("timed out after %v waiting for: %s", timeout, what)
+	wait := machines.Wait{Every: first, Growth: 0.125, Longest: pauseMax, Timeout: max(timeout, 1)}
+	if wait.UntilTrue(context.Background(), what, ok) == nil { // cleanups wait too, after the test's context has ended
+		return
 	}
+	if v, ran := lastRun.Load(t); ran {
+		last := v.(finishedRun)
+		what += fmt.Sprintf("\nlast command: %s\nexit status: %d\nerror: %s\noutput: %.8000s", strings.Join(last.args, " "), last.result.Status, last.result.Err, last.result.Out)
+	}
+	t.Fatalf("timed out after %v waiting for: %s", timeout, what)
 }
