@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -240,7 +240,7 @@ func (r *caseRun) kill(ctx context.Context) (x contrast, err error) {
 	if err := errors.Join(err, victim.Stop(syscall.SIGKILL)); err != nil {
 		return x, err
 	}
-	if err := machines.Start(ctx, victim); err != nil {
+	if err := (cluster.Daemons{victim}).Start(ctx); err != nil {
 		return x, err
 	}
 	return x, r.awaitVolumes(ctx, 0)

@@ -39,7 +39,7 @@ type hardware struct {
 // the near end of the testbed's network, and the others are at the far end. It ends with its testbed.
 type deployment struct {
 	*cairnSide
-	hosts, metas []*machines.Daemon
+	hosts, metas cluster.Daemons
 	devices      []*os.File
 	metricsAddr  string          // of gatewayHost
 	scraper      *http.Transport // set by logInForMetrics
@@ -109,7 +109,10 @@ func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, size
 		if err := d.shrinkReadCache(ctx, m.ConfigFile("host")); err != nil {
 			return nil, err
 		}
-		meta, host := m.AddDaemon(fmt.Sprint("meta-", i+1), "meta", build.bin), m.AddDaemon(fmt.Sprint("host-", i+1), "host", build.bin)
+		daemon := func(kind string) *cluster.Daemon {
+			return &cluster.Daemon{Name: fmt.Sprint(kind, "-", i+1), Kind: kind, Program: build.bin, Config: m.ConfigFile(kind), Log: filepath.Join(m.Dir, kind+".log")}
+		}
+		meta, host := daemon("meta"), daemon("host")
 		meta.Env, host.Env = env, slices.Concat(env, hw.env)
 		if i > 0 {
 			meta.Via, host.Via = bed.Far, bed.Far
@@ -117,7 +120,7 @@ func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, size
 		d.metas, d.hosts = append(d.metas, meta), append(d.hosts, host)
 	}
 	bed.Defer(d.close)
-	if err := machines.Start(ctx, slices.Concat(d.metas, d.hosts)...); err != nil {
+	if err := slices.Concat(d.metas, d.hosts).Start(ctx); err != nil {
 		return nil, err
 	}
 	if err := d.awaitStores(ctx, len(ends)*hw.disks); err != nil {
@@ -213,7 +216,7 @@ func (d *deployment) placed(ctx context.Context, disk int) (map[string]uint64, e
 func (d *deployment) pids() (pids []int, err error) {
 	for _, host := range d.hosts {
 		if !host.Running() {
-			return nil, fmt.Errorf("a host is not running\n%s", machines.Logs(host))
+			return nil, fmt.Errorf("a host is not running\n%s", cluster.Daemons{host}.Logs())
 		}
 		pids = append(pids, host.Process().Pid())
 	}
@@ -221,7 +224,7 @@ func (d *deployment) pids() (pids []int, err error) {
 }
 
 func (d *deployment) close() error {
-	return machines.Stop(syscall.SIGKILL, slices.Concat(d.hosts, d.metas)...)
+	return slices.Concat(d.hosts, d.metas).Stop(syscall.SIGKILL)
 }
 
 // evictEvery is how long data may stay in the page cache during an uncached run.

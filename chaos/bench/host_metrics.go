@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
@@ -67,7 +68,7 @@ func (d *deployment) metrics(ctx context.Context) (map[string]float64, error) {
 		}
 	}
 	if sums["store_capacity_bytes"] == 0 {
-		return nil, fmt.Errorf("the host's metrics show no open store (%s)\n%s", reply.Status, machines.Logs(d.hosts[0]))
+		return nil, fmt.Errorf("the host's metrics show no open store (%s)\n%s", reply.Status, cluster.Daemons{d.hosts[0]}.Logs())
 	}
 	return sums, nil
 }

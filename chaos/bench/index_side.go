@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/chunk/store"
@@ -209,7 +210,7 @@ func (s *indexSide) kill(ctx context.Context) (x indexSample, err error) {
 	})
 	wait := machines.Wait{Every: 5 * time.Millisecond, Timeout: startMaxWait}
 	if err := wait.Until(ctx, "the volume can be read", func() error { return read.once(ctx, s.uris[0]) }); err != nil {
-		return x, fmt.Errorf("%w\n%s", err, machines.Logs(host))
+		return x, fmt.Errorf("%w\n%s", err, cluster.Daemons{host}.Logs())
 	}
 	if err = host.WaitReady(ctx); err == nil {
 		_, err = s.observe(ctx)

@@ -165,7 +165,7 @@ func (d *deployment) restartWithCaches(ctx context.Context, caches map[string]ui
 			return err
 		}
 	}
-	err := machines.Stop(syscall.SIGTERM, d.hosts...)
+	err := d.hosts.Stop(syscall.SIGTERM)
 	for _, host := range d.hosts {
 		err = errors.Join(err, machines.EditConfig(host.Config, func(c machines.Config) {
 			for _, store := range c["store"].([]map[string]any) {
@@ -176,7 +176,7 @@ func (d *deployment) restartWithCaches(ctx context.Context, caches map[string]ui
 	if err != nil {
 		return err
 	}
-	if err := machines.Start(ctx, d.hosts...); err != nil {
+	if err := d.hosts.Start(ctx); err != nil {
 		return err
 	}
 	if err := d.awaitStores(ctx, len(caches)); err != nil {

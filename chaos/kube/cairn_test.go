@@ -35,7 +35,7 @@ func (r rig) startCairn() {
 		r.check(m.Install(r.path("config", address)))
 		r.run("ip", "addr", "add", address+"/24", "dev", bridge)
 		for _, kind := range []string{"meta", "host"} {
-			d := m.AddDaemon(fmt.Sprintf("%s-%d", kind, i+1), kind, bin)
+			d := &cluster.Daemon{Name: fmt.Sprintf("%s-%d", kind, i+1), Kind: kind, Program: bin, Config: m.ConfigFile(kind)}
 			d.Env, d.Log = r.environment(), r.path("log", d.Name+".log")
 			r.check(d.Start())
 			r.recordPid(d.Name, d.Process().Pid())

@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	rig "github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/sick"
 	"github.com/cairnstore/cairn/meta/client"
@@ -50,9 +51,9 @@ type daemon struct {
 
 	system *sick.SystemDisk // not nil: mounted on lib
 
-	proc    machines.Daemon
-	guard   machines.Daemon // a host's fencing agent, which outlives the host's process
-	started time.Time       // when proc last started
+	proc    rig.Daemon
+	guard   rig.Daemon // a host's fencing agent, which outlives the host's process
+	started time.Time  // when proc last started
 }
 
 // cluster holds the daemons of one round. Each machine has its own loopback address.
@@ -288,25 +289,25 @@ func (c *cluster) start(daemons ...*daemon) error {
 }
 
 // process describes a process with the current program, the configuration and the log of d.
-func (c *cluster) process(d *daemon, kind string) machines.Daemon {
+func (c *cluster) process(d *daemon, kind string) rig.Daemon {
 	env := c.environment()
 	if c.rules != nil {
 		env = append(env, c.rules.Env())
 	}
-	return machines.Daemon{Name: d.name, Program: cmp.Or(d.program, c.program), Kind: kind, Config: d.configFile(), Log: d.logFile(), Env: env, Wrapper: c.rebooted}
+	return rig.Daemon{Name: d.name, Program: cmp.Or(d.program, c.program), Kind: kind, Config: d.configFile(), Log: d.logFile(), Env: env, Wrapper: c.rebooted}
 }
 
 func (d *daemon) stopGuard() { _ = d.guard.Stop(syscall.SIGKILL) } // as in stop
 
 // stop ends daemons with a signal, all at once, and waits for them.
 func stop(how syscall.Signal, daemons ...*daemon) {
-	var procs []*machines.Daemon
+	var procs rig.Daemons
 	for _, d := range daemons {
 		if !slices.Contains(procs, &d.proc) {
 			procs = append(procs, &d.proc)
 		}
 	}
-	_ = machines.Stop(how, procs...) // amid faults, a daemon may exit with an error or have to be killed
+	_ = procs.Stop(how) // amid faults, a daemon may exit with an error or have to be killed
 }
 
 func send(signal syscall.Signal, daemons ...*daemon) {

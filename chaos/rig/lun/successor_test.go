@@ -16,6 +16,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
@@ -45,7 +46,7 @@ func startSupervised(t *testing.T) *supervised {
 			t.Errorf("the cluster has ended: %v\n%s", errors.Join(err, readErr), log)
 		}
 	})
-	must(t, up.WaitReady(t.Context(), machines.StartTimeout))
+	must(t, up.WaitReady(t.Context(), 2*time.Minute))
 	return c
 }
 

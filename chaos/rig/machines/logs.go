@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 )
 
@@ -33,29 +32,4 @@ func TailsIn(dir string) string {
 		return err.Error()
 	}
 	return Tails(files...)
-}
-
-// Logs names the daemons that have exited by themselves, and returns the Tails of all their logs.
-func Logs(daemons ...*Daemon) string {
-	var exits string
-	var files []string
-	for _, d := range daemons {
-		if d.Exited() {
-			exits += fmt.Sprintf("%s has exited: %v\n", d.Name, d.process.cmd.ProcessState)
-		}
-		if !slices.Contains(files, d.Log) {
-			files = append(files, d.Log)
-		}
-	}
-	return exits + Tails(files...)
-}
-
-// LastLines returns the last n lines of the daemon's log.
-func (d *Daemon) LastLines(n int) string {
-	text, err := os.ReadFile(d.Log)
-	if err != nil {
-		return err.Error()
-	}
-	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
-	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }

@@ -1,5 +1,8 @@
-// This file lays out the files and disks of one machine.
-
+// Package machines has the parts from which the rigs build a computer. A [Machine] has a system disk and
+// data disks, a [Config] is a configuration file, and a [Process] is a child process. [Wait] polls a
+// condition, and explains a timeout with the last error and the logs.
+//
+// The package leaves cairn's daemons to chaos/cluster.
 package machines
 
 import (
@@ -25,13 +28,10 @@ type Hardware struct {
 //	etc/      /etc/cairn: configuration and keys
 //	lib/      /var/lib/cairn: the daemons' state
 //	disks/    the contents of the disks
-//	NAME.log  a daemon's output
 type Machine struct {
 	Dir    string
 	System *Disk   // mounted at StateDir; nil if Hardware.SystemBytes is 0
 	Disks  []*Disk // the data disks
-
-	daemons []*Daemon
 }
 
 // NewMachine creates a machine in dir. Close it before you remove the directory.
@@ -130,18 +130,10 @@ func (m *Machine) Install(from string) error {
 	return nil
 }
 
-// AddDaemon returns a daemon that uses the machine's configuration. It is not started.
-func (m *Machine) AddDaemon(name, kind, program string) *Daemon {
-	d := &Daemon{Name: name, Kind: kind, Program: program, Config: m.ConfigFile(kind), Log: filepath.Join(m.Dir, name+".log")}
-	m.daemons = append(m.daemons, d)
-	return d
-}
-
-// Close kills the machine's daemons and releases its disks. The files remain.
-func (m *Machine) Close() error {
-	err := Stop(syscall.SIGKILL, m.daemons...)
+// Close releases the machine's disks, which disappear once its daemons have ended. The files remain.
+func (m *Machine) Close() (err error) {
 	if m.System != nil {
-		err = errors.Join(err, syscall.Unmount(m.StateDir(), syscall.MNT_DETACH), m.System.Close())
+		err = errors.Join(syscall.Unmount(m.StateDir(), syscall.MNT_DETACH), m.System.Close())
 		m.System = nil
 	}
 	for _, d := range m.Disks {

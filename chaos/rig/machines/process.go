@@ -147,8 +147,10 @@ func (p *Process) Stop(most time.Duration) error {
 	if err := p.Signal(syscall.SIGTERM); err != nil {
 		return err
 	}
-	if p.exitsWithin(most) {
+	select {
+	case <-p.exited:
 		return nil
+	case <-time.After(most):
 	}
 	if err := p.Kill(); err != nil {
 		return err
@@ -161,15 +163,6 @@ func (p *Process) hasExited() bool {
 	case <-p.exited:
 		return true
 	default:
-		return false
-	}
-}
-
-func (p *Process) exitsWithin(timeout time.Duration) bool {
-	select {
-	case <-p.exited:
-		return true
-	case <-time.After(timeout):
 		return false
 	}
 }

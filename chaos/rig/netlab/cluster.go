@@ -44,10 +44,10 @@ type Cluster struct {
 	bin   string
 	metas int
 
-	hosts, nodes []*machines.Daemon // nodes are the metadata nodes
+	hosts, nodes cluster.Daemons // nodes are the metadata nodes
 }
 
-func (c *Cluster) daemons() []*machines.Daemon { return slices.Concat(c.hosts, c.nodes) }
+func (c *Cluster) daemons() cluster.Daemons { return slices.Concat(c.hosts, c.nodes) }
 
 // Meta returns the metadata nodes' addresses, for --meta.
 func (c *Cluster) Meta() string {
@@ -173,7 +173,7 @@ func (l *Lab) addressed(ctx context.Context) error {
 func (c *Cluster) start(host int, kind string, cfg machines.Config) error {
 	name := fmt.Sprintf("%s-%d", kind, host)
 	dir := filepath.Join(c.lab.cfg.Dir, name)
-	d := &machines.Daemon{Name: name, Program: c.bin, Kind: kind, Config: dir + ".toml", Log: dir + ".log",
+	d := &cluster.Daemon{Name: name, Program: c.bin, Kind: kind, Config: dir + ".toml", Log: dir + ".log",
 		Via: c.lab.starter(fmt.Sprintf("host-%d", host)), StopTimeout: stopWait}
 	if err := errors.Join(os.MkdirAll(dir, 0o755), cfg.Write(d.Config)); err != nil {
 		return err
@@ -213,7 +213,7 @@ func (c *Cluster) Cairn(ctx context.Context, args ...string) (string, error) {
 
 // Close stops all processes, the hosts first.
 func (c *Cluster) Close() error {
-	err := errors.Join(machines.Stop(syscall.SIGTERM, c.hosts...), machines.Stop(syscall.SIGTERM, c.nodes...))
+	err := errors.Join(c.hosts.Stop(syscall.SIGTERM), c.nodes.Stop(syscall.SIGTERM))
 	if errors.Is(err, status.Timeout) { // exit statuses do not count: the lab's user may have killed a process
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/netplane/topology"
 	"github.com/cairnstore/cairn/proto/status"
@@ -54,7 +54,7 @@ func newWorldBy(t *testing.T, cfg Config, start func(*Lab, context.Context, stri
 	w := &world{t: t, Lab: l, c: c}
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Log(machines.Logs(c.daemons()...))
+			t.Log(c.daemons().Logs())
 		}
 		must(t, c.Close())
 	})
@@ -277,10 +277,10 @@ const maxStall = 5 * time.Second
 func TestCloseKillsHungProcesses(t *testing.T) {
 	c := &Cluster{}
 	for i := range 3 {
-		c.hosts = append(c.hosts, &machines.Daemon{Name: fmt.Sprintf("host-%d", i+1), Log: filepath.Join(t.TempDir(), "log"),
+		c.hosts = append(c.hosts, &cluster.Daemon{Name: fmt.Sprintf("host-%d", i+1), Log: filepath.Join(t.TempDir(), "log"),
 			Wrapper: []string{"sh", "-c", "trap '' TERM; echo ready; exec sleep 1000"}, StopTimeout: time.Millisecond})
 	}
-	must(t, machines.Start(t.Context(), c.hosts...)) // they ignore SIGTERM from now on
+	must(t, c.hosts.Start(t.Context())) // they ignore SIGTERM from now on
 	if err := c.Close(); !errors.Is(err, status.Timeout) {
 		t.Errorf("got %v", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -42,7 +43,7 @@ func TestLongRevokedUser(t *testing.T) {
 
 // startUnadmitted runs a daemon that may never become ready, until stop is called.
 func startUnadmitted(c *testkit.Cluster, kind, name string) (stop func()) {
-	d := &machines.Daemon{Name: name, Program: c.Program, Kind: kind, Config: configOf(c, name), Log: filepath.Join(c.Dir, "log", name+".log")}
+	d := &cluster.Daemon{Name: name, Program: c.Program, Kind: kind, Config: configOf(c, name), Log: filepath.Join(c.Dir, "log", name+".log")}
 	c.Must(d.Start())
 	stop = func() { c.Must(d.Stop(syscall.SIGKILL)) }
 	c.T.Cleanup(stop)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
@@ -94,6 +95,6 @@ func TestLongMetadataDiskIsSlow(t *testing.T) {
 		return slices.ContainsFunc(fs, func(f health.Finding) bool { return f.Code == "meta-disk-slow" })
 	})
 	c.AwaitFinding("meta-disk-slow", "check that disk and its other users")
-	c.Must(delay.Stop(machines.StopTimeout))
+	c.Must(delay.Stop(30 * time.Second))
 	c.AwaitRecovery()
 }

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -25,14 +26,14 @@ type triangle struct {
 	dir     string
 	program string         // of the daemons that start next
 	pid     map[int]string // of the process that holds a machine's namespaces
-	daemons map[int][]*machines.Daemon
+	daemons map[int]cluster.Daemons
 }
 
 // newTriangle starts the cluster that `cairn config new` writes for the arguments.
 func newTriangle(t *testing.T, program string, args ...string) *triangle {
 	testenv.Root(t)
 	testenv.Programs(t, "unshare", "nsenter", "ip", "nft")
-	tr := &triangle{t: t, dir: testkit.Dir(t), program: program, pid: map[int]string{}, daemons: map[int][]*machines.Daemon{}}
+	tr := &triangle{t: t, dir: testkit.Dir(t), program: program, pid: map[int]string{}, daemons: map[int]cluster.Daemons{}}
 	testkit.Tool(t, testkit.Binary(t), append([]string{"config", "new", "--to", tr.dir}, args...)...)
 	for n := 1; n <= 3; n++ {
 		tr.create(n)
@@ -99,13 +100,13 @@ func (tr *triangle) boot(n int) {
 			continue
 		}
 		name := fmt.Sprint(kind, "-", n)
-		d := &machines.Daemon{Name: name, Kind: kind, Config: "/var/lib/" + file, Log: tr.path(n, name+".log"), Wrapper: append([]string{"nsenter"}, tr.on(n)...)}
+		d := &cluster.Daemon{Name: name, Kind: kind, Config: "/var/lib/" + file, Log: tr.path(n, name+".log"), Wrapper: append([]string{"nsenter"}, tr.on(n)...)}
 		tr.daemons[n] = append(tr.daemons[n], d)
 		tr.start(d)
 	}
 }
 
-func (tr *triangle) start(d *machines.Daemon) {
+func (tr *triangle) start(d *cluster.Daemon) {
 	d.Program = tr.program
 	err := d.Start()
 	if err == nil && d.Kind == "meta" { // commands on the machine need its credential
@@ -122,7 +123,7 @@ func (tr *triangle) kill(n int) {
 			tr.t.Errorf("%s had ended by itself: %v", d.Name, d.Process().Wait())
 		}
 	}
-	if err := machines.Stop(syscall.SIGKILL, tr.daemons[n]...); err != nil {
+	if err := tr.daemons[n].Stop(syscall.SIGKILL); err != nil {
 		tr.t.Error(err)
 	}
 	delete(tr.daemons, n)

@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 )
@@ -33,9 +34,9 @@ type Cluster struct {
 	// Address, if set, replaces the flags with which commands find the cluster.
 	Address []string
 
-	scratch string                      // for the files of the test
-	up      *machines.Process           // `cairn up`
-	daemons map[string]*machines.Daemon // of configured machines, from their first start
+	scratch string                     // for the files of the test
+	up      *machines.Process          // `cairn up`
+	daemons map[string]*cluster.Daemon // of configured machines, from their first start
 }
 
 // At returns the local cluster in dir, without starting it.

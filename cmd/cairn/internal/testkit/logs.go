@@ -22,7 +22,7 @@ func (c *Cluster) printLogsIfFailed() {
 	switch {
 	case !c.T.Failed():
 	case c.daemons != nil:
-		c.T.Logf("the daemons' logs end with:\n%s", machines.Logs(c.allDaemons()...))
+		c.T.Logf("the daemons' logs end with:\n%s", c.allDaemons().Logs())
 	default:
 		c.T.Logf("the logs of %s end with:\n%s%s", c.Dir, machines.Tails(c.upOutput()), machines.TailsIn(filepath.Join(c.Dir, "log")))
 	}

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 )
 
@@ -20,7 +20,7 @@ import (
 func NewMachines(t *testing.T) *Cluster {
 	t.Helper()
 	c := At(t, Dir(t))
-	c.Ports, c.daemons = map[string]string{}, map[string]*machines.Daemon{}
+	c.Ports, c.daemons = map[string]string{}, map[string]*cluster.Daemon{}
 	ports, err := local.FreePorts(8)
 	c.Must(errors.Join(err, os.MkdirAll(filepath.Join(c.Dir, "log"), 0o700)))
 	for i, p := range []string{":7100", ":7101", ":7102", ":7103", ":7110", ":7111", ":7112", ":7113"} {
@@ -28,12 +28,12 @@ func NewMachines(t *testing.T) *Cluster {
 	}
 	t.Cleanup(func() {
 		c.printLogsIfFailed()
-		c.Must(machines.Stop(syscall.SIGKILL, c.allDaemons()...))
+		c.Must(c.allDaemons().Stop(syscall.SIGKILL))
 	})
 	return c
 }
 
-func (c *Cluster) allDaemons() (all []*machines.Daemon) {
+func (c *Cluster) allDaemons() (all cluster.Daemons) {
 	for _, name := range slices.Sorted(maps.Keys(c.daemons)) {
 		all = append(all, c.daemons[name])
 	}
@@ -41,11 +41,11 @@ func (c *Cluster) allDaemons() (all []*machines.Daemon) {
 }
 
 // prepare returns the named daemon, set up for its next start.
-func (c *Cluster) prepare(name string, env []string) *machines.Daemon {
+func (c *Cluster) prepare(name string, env []string) *cluster.Daemon {
 	d := c.daemons[name]
 	if d == nil {
 		kind, _, _ := strings.Cut(name, "-")
-		d = &machines.Daemon{Name: name, Kind: kind, Log: c.logFile(name), Config: filepath.Join(c.Dir, strings.Replace(name, "guard", "host", 1)+".toml")}
+		d = &cluster.Daemon{Name: name, Kind: kind, Log: c.logFile(name), Config: filepath.Join(c.Dir, strings.Replace(name, "guard", "host", 1)+".toml")}
 		c.daemons[name] = d
 	}
 	d.Program, d.Env = c.Program, append(os.Environ(), env...)
@@ -56,19 +56,19 @@ func (c *Cluster) prepare(name string, env []string) *machines.Daemon {
 // waits until it is ready.
 func (c *Cluster) Start(name string, env ...string) {
 	c.T.Helper()
-	c.Must(machines.Start(c.T.Context(), c.prepare(name, env)))
+	c.Must(cluster.Daemons{c.prepare(name, env)}.Start(c.T.Context()))
 }
 
 // StartAll configures the daemons 1 to count of kind "meta" or "host" with extra lines, starts them
 // together, and waits until they are ready.
 func (c *Cluster) StartAll(kind string, count int, more ...string) {
 	c.T.Helper()
-	var all []*machines.Daemon
+	var all cluster.Daemons
 	for n := 1; n <= count; n++ {
 		c.Configure(kind+".toml", n, more...)
 		all = append(all, c.prepare(fmt.Sprint(kind, "-", n), nil))
 	}
-	c.Must(machines.Start(c.T.Context(), all...))
+	c.Must(all.Start(c.T.Context()))
 }
 
 // HasRun reports whether a daemon was ever started.

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
@@ -90,7 +91,7 @@ func (c *Cluster) giveBack() {
 
 func (s sharedCluster) discard() (err error) {
 	if s.up != nil {
-		err = s.up.Stop(machines.StopTimeout)
+		err = s.up.Stop(30 * time.Second)
 	}
 	return errors.Join(err, os.RemoveAll(filepath.Dir(s.dir)))
 }

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
@@ -34,7 +35,7 @@ func (c *Cluster) startUp(flags []string) {
 	var err error
 	c.up, err = machines.StartDaemon(cmd, c.upOutput(), nil)
 	c.Must(err)
-	c.Must(c.up.WaitReady(c.T.Context(), machines.StartTimeout))
+	c.Must(c.up.WaitReady(c.T.Context(), 2*time.Minute))
 }
 
 // Kill sends SIGKILL to `cairn up`, unless it has ended.

@@ -1,12 +1,6 @@
-// Package machines starts cairn daemons from configuration files, for tests, chaos runs and
-// benchmarks.
-//
-// A [Daemon] is a command with a log, which can be stopped and started again. A [Config] is its
-// configuration file. A [Machine] gives daemons a system disk and data disks. [Wait] polls a
-// condition, and explains a timeout with the last error and the logs.
-//
-// The package leaves networks, and the commands that are run against the daemons, to its callers.
-package machines
+// This file starts and stops one cairn daemon, or several together.
+
+package cluster
 
 import (
 	"cmp"
@@ -17,17 +11,18 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Timeouts for starting and stopping a daemon. They only catch hangs.
 const (
-	StartTimeout = 2 * time.Minute
-	StopTimeout  = 30 * time.Second
+	readyMaxWait = 2 * time.Minute
 	dumpTimeout  = 5 * time.Second // for the goroutine dump of a daemon that did not stop
 )
 
@@ -43,7 +38,7 @@ type Daemon struct {
 	Wrapper []string // a command prefix that executes the rest without forking, such as nsenter
 	Via     Starter  // starts it on a thread in other namespaces; may be nil
 
-	StopTimeout time.Duration // 0: the constant
+	StopTimeout time.Duration // (30 seconds)
 
 	process *Process // nil before Start and after Stop
 }
@@ -69,13 +64,13 @@ func (d *Daemon) Start() error {
 	return nil
 }
 
-// WaitReady waits up to StartTimeout for the daemon's ready line. An error ends with the log's tail.
+// WaitReady waits up to two minutes for the daemon's ready line. An error ends with the log's tail.
 func (d *Daemon) WaitReady(ctx context.Context) error {
 	if !d.Started() {
 		return fmt.Errorf("%s was not started", d.Name)
 	}
-	if err := d.process.WaitReady(ctx, StartTimeout); err != nil {
-		return fmt.Errorf("%s: %w\n%s", d.Name, err, Tails(d.Log))
+	if err := d.process.WaitReady(ctx, readyMaxWait); err != nil {
+		return fmt.Errorf("%s: %w\n%s", d.Name, err, machines.Tails(d.Log))
 	}
 	return nil
 }
@@ -114,7 +109,7 @@ func (d *Daemon) Signal(sig syscall.Signal) error {
 // the signal is SIGKILL, an exit status other than 0 is an error. After StopTimeout, the daemon
 // dumps its goroutines to its log and is killed, and the error is a Timeout.
 func (d *Daemon) Stop(sig syscall.Signal) error {
-	p, timeout := d.process, cmp.Or(d.StopTimeout, StopTimeout)
+	p, timeout := d.process, cmp.Or(d.StopTimeout, stopMaxWait)
 	if p == nil {
 		return nil
 	}
@@ -122,14 +117,14 @@ func (d *Daemon) Stop(sig syscall.Signal) error {
 		return err
 	}
 	d.process = nil
-	if !p.exitsWithin(timeout) {
+	if !exitsWithin(p, timeout) {
 		err := p.Signal(syscall.SIGQUIT)
-		p.exitsWithin(dumpTimeout)
+		exitsWithin(p, dumpTimeout)
 		return errors.Join(status.Errorf(status.Timeout, "%s did not stop in %v and was killed; see the goroutine dump at the end of %s",
 			d.Name, timeout, d.Log), err, p.Kill())
 	}
 	if err := p.Wait(); err != nil && sig != syscall.SIGKILL {
-		return fmt.Errorf("%s did not exit cleanly: %w\n%s", d.Name, err, Tails(d.Log))
+		return fmt.Errorf("%s did not exit cleanly: %w\n%s", d.Name, err, machines.Tails(d.Log))
 	}
 	return nil
 }
@@ -139,12 +134,15 @@ func (d *Daemon) Restart(ctx context.Context, sig syscall.Signal) error {
 	if err := d.Stop(sig); err != nil {
 		return err
 	}
-	return Start(ctx, d)
+	return Daemons{d}.Start(ctx)
 }
+
+// Daemons are started and stopped together.
+type Daemons []*Daemon
 
 // Start starts all daemons, and then waits until they are ready, so they may depend on each other.
 // The caller stops them, also after an error.
-func Start(ctx context.Context, daemons ...*Daemon) error {
+func (daemons Daemons) Start(ctx context.Context) error {
 	for _, d := range daemons {
 		if err := d.Start(); err != nil {
 			return err
@@ -159,6 +157,40 @@ func Start(ctx context.Context, daemons ...*Daemon) error {
 }
 
 // Stop stops daemons concurrently, as [Daemon.Stop] does.
-func Stop(sig syscall.Signal, daemons ...*Daemon) error {
+func (daemons Daemons) Stop(sig syscall.Signal) error {
 	return together.Do(daemons, func(d *Daemon) error { return d.Stop(sig) })
+}
+
+// Logs names the daemons that have exited by themselves, and returns the end of all their logs.
+func (daemons Daemons) Logs() string {
+	var exits string
+	var files []string
+	for _, d := range daemons {
+		if d.Exited() {
+			exits += fmt.Sprintf("%s has exited: %v\n", d.Name, cmp.Or(d.process.Wait(), errors.New("exit status 0")))
+		}
+		if !slices.Contains(files, d.Log) {
+			files = append(files, d.Log)
+		}
+	}
+	return exits + machines.Tails(files...)
+}
+
+// LastLines returns the last n lines of the daemon's log.
+func (d *Daemon) LastLines(n int) string {
+	text, err := os.ReadFile(d.Log)
+	if err != nil {
+		return err.Error()
+	}
+	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
+	return strings.Join(lines[max(0, len(lines)-n):], "\n")
+}
+
+func exitsWithin(p *Process, timeout time.Duration) bool {
+	select {
+	case <-p.Exited():
+		return true
+	case <-time.After(timeout):
+		return false
+	}
 }
