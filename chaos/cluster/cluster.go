@@ -6,6 +6,10 @@
 // of a script. It uses cairn only through its command line, and leaves the checking of results to
 // chaos/check. [Play] runs a whole scenario with your own workload, and returns its verdict.
 //
+// [Start] leaves the nodes' configuration to `cairn up`. For your own configuration files, call [New], and
+// [Cluster.Add] each [Daemon]. Such nodes have the faults of processes and, with Config.SickDisks, those
+// of stores and power.
+//
 // [Process] and [Poll] serve the rigs that also run daemons or servers of their own.
 package cluster
 
@@ -15,10 +19,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -42,11 +47,21 @@ type Config struct {
 
 	Metas int // number of metadata nodes (3)
 	// Faults are those that the test will inject. Start checks and prepares what they need: all but
-	// the faults of processes need Isolate.
+	// the faults of processes and those of SickDisks need Isolate.
 	Faults fault.Script
 	Seed   uint64 // of the faults' random choices
 	Other  string // the build to which the fault upgrade switches
 	Disks  Disks  // any of them needs Isolate
+	// SickDisks allows faults of the stores' disks without Isolate, and power cuts as root.
+	SickDisks bool
+
+	// Verbatim gives `cairn up` only Args and the directory, so that its nodes share its process unless
+	// Args says otherwise. Its output goes to DIR.out, and leaves the directory as cairn makes it.
+	Verbatim  bool
+	UpTimeout time.Duration // for `cairn up` to become ready (1 minute)
+
+	Command []string // the prefix that runs a cairn command on the cluster (Bin, with --dir)
+	Via     Starter  // starts the commands of Cairn; may be nil
 }
 
 // Disks describes the disks of all stores.
@@ -65,23 +80,23 @@ const (
 	pollEvery     = 25 * time.Millisecond
 )
 
-// Cluster is a running cluster. Its methods may be called concurrently, except Up, Down and Close.
+// Cluster is a running cluster. Its methods may be called concurrently, except Up, Down, Abort and Close.
 type Cluster struct {
 	cfg Config
 	own bool // Close removes the directory
 
-	up *Process // nil while the cluster is down
+	up *Daemon // `cairn up`; nil while the cluster is down
+
+	mu    sync.Mutex // guards added
+	added Daemons
 
 	hub    *hub.Hub // nil if only processes can fail
 	disks  sick.Rules
 	system map[string]*sick.SystemDisk // by node; nil if none can fail
-
-	command []string // the command prefix of an externally started cluster; see Reach
-	via     Starter  // starts its commands; nil: any thread
 }
 
-// Start starts a new cluster, or restarts a stopped one, and returns when it is ready.
-func Start(ctx context.Context, cfg Config) (*Cluster, error) {
+// New returns a cluster without processes, which Up or added daemons then give it.
+func New(cfg Config) (*Cluster, error) {
 	cfg.Bin = cmp.Or(cfg.Bin, os.Getenv("CAIRN_BIN"))
 	if cfg.Bin == "" {
 		return nil, errors.New("no cairn binary is configured: set Config.Bin or CAIRN_BIN")
@@ -94,20 +109,33 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot find the cairn binary: %w; `make build` builds bin/cairn", err)
 	}
-	cfg.Bin = bin
-	cfg.Hosts, cfg.Builds = cmp.Or(cfg.Hosts, defaultNodes), cfg.Builds || cfg.Other != ""
-	if err := cfg.Check(); err != nil {
-		return nil, err
-	}
-	if cfg.NeedsIsolation() && !cell.Inside() {
-		return nil, status.Errorf(status.Unsupported, "faults of networks, disks and power need private namespaces: call cluster.Isolate first, or use `cairn chaos run`")
-	}
+	cfg.Bin, cfg.Builds = bin, cfg.Builds || cfg.Other != ""
 	c := &Cluster{cfg: cfg, own: cfg.Dir == ""}
 	if c.own {
 		// Keep it short: it holds Unix sockets, whose paths are limited to 107 bytes.
 		if c.cfg.Dir, err = os.MkdirTemp("", "cairn-"); err != nil {
 			return nil, fmt.Errorf("cannot create the cluster's directory: %w", err)
 		}
+	}
+	if cfg.SickDisks {
+		if err := c.followDiskRules(); err != nil {
+			return nil, errors.Join(err, c.removeDir())
+		}
+	}
+	return c, nil
+}
+
+// Start starts a new cluster, or restarts a stopped one, and returns when it is ready.
+func Start(ctx context.Context, cfg Config) (*Cluster, error) {
+	if err := cfg.Check(); err != nil {
+		return nil, err
+	}
+	if cfg.NeedsIsolation() && !cell.Inside() {
+		return nil, status.Errorf(status.Unsupported, "faults of networks, disks and power need private namespaces: call cluster.Isolate first, or use `cairn chaos run`")
+	}
+	c, err := New(cfg)
+	if err != nil {
+		return nil, err
 	}
 	up := c.Up
 	if cfg.NeedsIsolation() || len(cfg.Faults.Rules) > 0 && cell.Inside() {
@@ -125,43 +153,40 @@ func (c *Cluster) Dir() string { return c.cfg.Dir }
 // Up runs `cairn up` on the directory and waits for its ready line. Start calls it, and it may be
 // called again after Down.
 func (c *Cluster) Up(ctx context.Context) error {
-	args := append([]string{"up", "--processes", "--dir", c.cfg.Dir, "--hosts", strconv.Itoa(c.cfg.Hosts)}, c.cfg.Args...)
-	if c.cfg.Metas > 0 {
-		args = append(args, "--meta-nodes", strconv.Itoa(c.cfg.Metas))
-	}
 	// cairn writes its nodes' logs to the same directory and ignores other files there.
-	if err := os.MkdirAll(filepath.Join(c.cfg.Dir, "log"), 0o700); err != nil {
-		return fmt.Errorf("cannot create the cluster's log directory: %w", err)
+	up := &Daemon{Name: "`cairn up`", Program: c.cfg.Bin, Log: filepath.Join(c.Dir(), "log", "up.log"), moreEnv: c.cfg.Env, upArgs: []string{"up", "--dir", c.Dir()}}
+	if c.cfg.Verbatim {
+		up.Log = c.Dir() + ".out"
+	} else {
+		up.upArgs = append(up.upArgs, "--processes", "--hosts", strconv.Itoa(cmp.Or(c.cfg.Hosts, defaultNodes)))
 	}
-	cmd := exec.Command(c.cfg.Bin, args...)
-	cmd.Env = append(os.Environ(), c.cfg.Env...)
-	// `cairn up` exits when this process does. It gets a separate process group, so that Ctrl-C
-	// reaches only this process, which then shuts the cluster down cleanly.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM, Setpgid: true}
-	up, err := StartDaemon(cmd, filepath.Join(c.cfg.Dir, "log", "up.log"), nil)
-	if err != nil {
-		return fmt.Errorf("cannot start `cairn up`: %w", err)
+	if up.upArgs = append(up.upArgs, c.cfg.Args...); c.cfg.Metas > 0 {
+		up.upArgs = append(up.upArgs, "--meta-nodes", strconv.Itoa(c.cfg.Metas))
 	}
-	if err := up.WaitReady(ctx, startMaxWait); err != nil {
-		return errors.Join(fmt.Errorf("`cairn up`: %w\n%s", err, c.Tail()), up.Stop(stopMaxWait), c.sweep())
+	if err := up.Start(); err != nil {
+		return err
+	}
+	if err := up.Process().WaitReady(ctx, cmp.Or(c.cfg.UpTimeout, startMaxWait)); err != nil {
+		return errors.Join(fmt.Errorf("`cairn up`: %w\n%s", err, c.tail(up)), up.Process().Stop(stopMaxWait), c.sweep())
 	}
 	c.up = up
 	return nil
 }
 
 // Down runs `cairn down` and waits until all processes of the cluster have exited. It kills any
-// that remain and reports them as an error.
+// that remain and reports them as an error. Added daemons get SIGTERM instead, and their guests remain.
 func (c *Cluster) Down() error {
 	if c.up == nil {
-		return nil
+		return c.stopAdded()
 	}
+	up := c.up.Process()
 	ctx, cancel := context.WithTimeout(context.Background(), stopMaxWait)
 	defer cancel()
 	_, err := c.Cairn(ctx, "down")
 	if err == nil {
 		select {
-		case <-c.up.Exited():
-			if exit := c.up.Wait(); exit != nil {
+		case <-up.Exited():
+			if exit := up.Wait(); exit != nil {
 				err = fmt.Errorf("`cairn up` failed: %w", exit)
 			}
 		case <-ctx.Done():
@@ -171,12 +196,21 @@ func (c *Cluster) Down() error {
 	if err != nil {
 		err = fmt.Errorf("%w\n%s", err, c.Tail())
 	}
-	err = errors.Join(err, c.up.Stop(stopMaxWait), c.sweep())
+	err = errors.Join(err, up.Stop(stopMaxWait), c.sweep())
 	c.up = nil
 	return err
 }
 
-// Close stops the cluster, and removes the directory if Start created it.
+// Abort kills the cluster's daemons and guests instead of shutting them down.
+func (c *Cluster) Abort() error {
+	all := c.Daemons("")
+	if c.up != nil {
+		all, c.up = append(all, c.up), nil
+	}
+	return errors.Join(all.Stop(syscall.SIGKILL), c.KillGuests(""))
+}
+
+// Close stops the cluster, and removes the directory unless Config named it.
 func (c *Cluster) Close() error {
 	err := c.Down()
 	for _, d := range c.system {
@@ -201,25 +235,27 @@ func (c *Cluster) removeDir() error {
 
 // sweep kills the cluster's remaining processes. Finding any is an error.
 func (c *Cluster) sweep() error {
-	var errs []error
-	for round := 0; ; round++ {
-		left, err := c.processes()
-		if err != nil {
-			return err
+	var found error
+	err := Poll(context.Background(), pollEvery, stopMaxWait, "the cluster's processes are gone", func() (bool, error) {
+		left, err := c.killAll(func(process) bool { return true })
+		if found == nil && len(left) > 0 {
+			found = fmt.Errorf("the cluster in %s left processes behind: %v", c.cfg.Dir, left)
 		}
-		if len(left) == 0 {
-			return errors.Join(errs...)
+		return len(left) == 0, err
+	})
+	return errors.Join(found, err)
+}
+
+// killAll sends SIGKILL to the cluster's processes that match, and returns them.
+func (c *Cluster) killAll(matches func(process) bool) ([]process, error) {
+	all, err := c.processes()
+	all = slices.DeleteFunc(all, func(p process) bool { return !matches(p) })
+	for _, p := range all {
+		if failed := kill(p.pid, syscall.SIGKILL); !errors.Is(failed, syscall.ESRCH) {
+			err = errors.Join(err, failed)
 		}
-		if round == 0 {
-			errs = append(errs, fmt.Errorf("the cluster in %s left processes behind: %v", c.cfg.Dir, left))
-		}
-		for _, p := range left {
-			if err := kill(p.pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-				return errors.Join(append(errs, err)...)
-			}
-		}
-		time.Sleep(pollEvery)
 	}
+	return all, err
 }
 
 // process is a running process of this cluster.
@@ -274,8 +310,16 @@ func hasPath(args, dir string) bool {
 }
 
 // Tail returns the end of every log of the cluster, for failure messages.
-func (c *Cluster) Tail() string {
-	return machines.TailsIn(filepath.Join(c.cfg.Dir, "log"))
+func (c *Cluster) Tail() string { return c.tail(c.up) }
+
+func (c *Cluster) tail(up *Daemon) (text string) {
+	if added := c.Daemons(""); len(added) > 0 {
+		return added.Logs()
+	}
+	if up != nil && c.cfg.Verbatim {
+		text = Daemons{up}.Logs()
+	}
+	return text + machines.TailsIn(filepath.Join(c.Dir(), "log"))
 }
 
 func kill(pid int, sig syscall.Signal) error {

@@ -35,23 +35,21 @@ func (e *CommandError) Error() string {
 // commands work. command is the prefix that runs cairn, for example "ssh", "10.0.0.1", "cairn". Dir
 // returns dir.
 func Reach(dir string, command []string) *Cluster {
-	return &Cluster{cfg: Config{Dir: dir}, command: command}
+	return &Cluster{cfg: Config{Dir: dir, Command: command}}
 }
 
 // ReachVia is like Reach, but Cairn and the methods built on it start their commands through via,
 // for example in another network namespace.
 func ReachVia(via Starter, dir string, command []string) *Cluster {
-	c := Reach(dir, command)
-	c.via = via
-	return c
+	return &Cluster{cfg: Config{Dir: dir, Command: command, Via: via}}
 }
 
 // Command returns a cairn command for this cluster, for callers that need to control its streams
 // or read its resource usage.
 func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 	line := slices.Concat([]string{c.cfg.Bin}, args, []string{"--dir", c.cfg.Dir})
-	if c.command != nil {
-		line = slices.Concat(c.command, args)
+	if c.cfg.Command != nil {
+		line = slices.Concat(c.cfg.Command, args)
 	}
 	return exec.CommandContext(ctx, line[0], line[1:]...)
 }
@@ -69,8 +67,8 @@ func (c *Cluster) CairnWithin(ctx context.Context, most time.Duration, args ...s
 	cmd := c.Command(ctx, args...)
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	start := cmd.Start
-	if c.via != nil {
-		start = func() error { return c.via(cmd.Start) }
+	if c.cfg.Via != nil {
+		start = func() error { return c.cfg.Via(cmd.Start) }
 	}
 	err := start()
 	if err == nil {

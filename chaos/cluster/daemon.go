@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,21 +27,24 @@ const (
 	dumpTimeout  = 5 * time.Second // for the goroutine dump of a daemon that did not stop
 )
 
-// A Daemon is `cairn KIND run --config FILE`. Changes to its fields take effect at the next start.
-// Start and Stop must not run concurrently with other methods.
+// A Daemon is `cairn KIND run --config FILE`. Cluster.Add fills in the defaults in parentheses. Changes to
+// the fields take effect at the next start. Start and Stop must not run concurrently with each other.
 type Daemon struct {
-	Name    string   // for messages
-	Program string   // the cairn binary
-	Kind    string   // "meta", "host" or "guard"
-	Config  string   // the configuration file, as the daemon sees it
-	Log     string   // the file to which its output is appended
-	Env     []string // its whole environment; nil: that of this process
+	Name    string   // such as "host-1"; that host's fencing agent is "host-1-guard"
+	Program string   // the cairn binary (Config.Bin)
+	Kind    string   // "meta", "host" or "guard" (the first word of Name)
+	Config  string   // the configuration file, as the daemon sees it (NAME.toml in the cluster's directory)
+	Log     string   // the file to which its output is appended (log/NAME.log there)
+	Env     []string // its environment, to which Config.Env is added (that of this process)
 	Wrapper []string // a command prefix that executes the rest without forking, such as nsenter
 	Via     Starter  // starts it on a thread in other namespaces; may be nil
 
 	StopTimeout time.Duration // (30 seconds)
 
-	process *Process // nil before Start and after Stop
+	upArgs  []string // not nil: it is `cairn up` with these arguments
+	moreEnv []string
+	run     string                  // the directory of its pid file and boot ID; "" if it has none
+	process atomic.Pointer[Process] // nil before Start and after Stop
 }
 
 // Start starts the daemon without waiting until it is ready. The daemon dies with this process.
@@ -51,43 +55,71 @@ func (d *Daemon) Start() error {
 	if err := os.MkdirAll(filepath.Dir(d.Log), 0o700); err != nil {
 		return err
 	}
-	line := slices.Concat(d.Wrapper, []string{d.Program, d.Kind, "run", "--config", d.Config})
-	cmd := exec.Command(line[0], line[1:]...)
-	cmd.Env = d.Env
-	// In its own process group it misses Ctrl-C, so the caller can shut down in order.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	p, err := StartDaemon(cmd, d.Log, d.Via)
+	p, err := StartDaemon(d.command(), d.Log, d.Via)
 	if err != nil {
 		return fmt.Errorf("cannot start %s: %w", d.Name, err)
 	}
-	d.process = p
-	return nil
+	if d.process.Store(p); d.run == "" {
+		return nil
+	}
+	return errors.Join(os.MkdirAll(d.run, 0o700), os.WriteFile(d.file("pid"), fmt.Append(nil, p.Pid()), 0o600))
+}
+
+func (d *Daemon) command() *exec.Cmd {
+	args, orphaned := []string{d.Kind, "run", "--config", d.Config}, syscall.SIGKILL
+	if d.upArgs != nil {
+		args, orphaned = d.upArgs, syscall.SIGTERM // it then stops its nodes
+	}
+	line := slices.Concat(d.Wrapper, []string{d.Program}, args)
+	if boot := filepath.Join(d.run, d.node()+".boot"); d.run != "" && exists(boot) {
+		line = append([]string{"unshare", "--mount", "sh", "-c", bindBootID, boot}, line...)
+	}
+	cmd := exec.Command(line[0], line[1:]...)
+	cmd.Env = d.Env
+	cmd.Env = append(cmd.Environ(), d.moreEnv...)
+	// In its own process group it misses Ctrl-C, so the caller can shut down in order.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: orphaned, Setpgid: true}
+	return cmd
+}
+
+// node returns the daemon's name or, for a fencing agent, that of its host.
+func (d *Daemon) node() string { return strings.TrimSuffix(d.Name, "-guard") }
+
+// file returns the daemon's "pid" or "hold" file, which is where `cairn up` would have it.
+func (d *Daemon) file(kind string) string { return filepath.Join(d.run, d.Name+"."+kind) }
+
+func exists(file string) bool {
+	_, err := os.Stat(file)
+	return err == nil
 }
 
 // WaitReady waits up to two minutes for the daemon's ready line. An error ends with the log's tail.
 func (d *Daemon) WaitReady(ctx context.Context) error {
-	if !d.Started() {
+	p := d.Process()
+	if p == nil {
 		return fmt.Errorf("%s was not started", d.Name)
 	}
-	if err := d.process.WaitReady(ctx, readyMaxWait); err != nil {
+	if err := p.WaitReady(ctx, readyMaxWait); err != nil {
 		return fmt.Errorf("%s: %w\n%s", d.Name, err, machines.Tails(d.Log))
 	}
 	return nil
 }
 
 // Started reports whether the daemon was started and not stopped since. It may have exited.
-func (d *Daemon) Started() bool { return d.process != nil }
+func (d *Daemon) Started() bool { return d.Process() != nil }
 
 // Running reports whether the daemon has a live process.
 func (d *Daemon) Running() bool { return d.Started() && !d.Exited() }
 
 // Exited reports whether the daemon has ended although Stop was not called.
-func (d *Daemon) Exited() bool {
-	if !d.Started() {
+func (d *Daemon) Exited() bool { return hasExited(d.Process()) }
+
+func hasExited(p *Process) bool {
+	if p == nil {
 		return false
 	}
 	select {
-	case <-d.process.Exited():
+	case <-p.Exited():
 		return true
 	default:
 		return false
@@ -95,28 +127,30 @@ func (d *Daemon) Exited() bool {
 }
 
 // Process returns the process of a started daemon, or nil.
-func (d *Daemon) Process() *Process { return d.process }
+func (d *Daemon) Process() *Process { return d.process.Load() }
 
 // Signal sends a signal to the daemon, if it is running.
 func (d *Daemon) Signal(sig syscall.Signal) error {
-	if !d.Started() {
-		return nil
+	if p := d.Process(); p != nil {
+		return p.Signal(sig)
 	}
-	return d.process.Signal(sig)
+	return nil
 }
 
 // Stop ends the daemon with a signal, also if it is paused, and waits until it has exited. Unless
 // the signal is SIGKILL, an exit status other than 0 is an error. After StopTimeout, the daemon
 // dumps its goroutines to its log and is killed, and the error is a Timeout.
 func (d *Daemon) Stop(sig syscall.Signal) error {
-	p, timeout := d.process, cmp.Or(d.StopTimeout, stopMaxWait)
+	p, timeout := d.process.Swap(nil), cmp.Or(d.StopTimeout, stopMaxWait)
 	if p == nil {
 		return nil
 	}
 	if err := errors.Join(p.Signal(sig), p.Signal(syscall.SIGCONT)); err != nil {
 		return err
 	}
-	d.process = nil
+	if d.run != "" {
+		defer os.Remove(d.file("pid")) // faults recognize one that is stale
+	}
 	if !exitsWithin(p, timeout) {
 		err := p.Signal(syscall.SIGQUIT)
 		exitsWithin(p, dumpTimeout)
@@ -140,10 +174,13 @@ func (d *Daemon) Restart(ctx context.Context, sig syscall.Signal) error {
 // Daemons are started and stopped together.
 type Daemons []*Daemon
 
-// Start starts all daemons, and then waits until they are ready, so they may depend on each other.
-// The caller stops them, also after an error.
+// Start starts the daemons that do not run, and then waits until all are ready, so they may depend on
+// each other. The caller stops them, also after an error.
 func (daemons Daemons) Start(ctx context.Context) error {
 	for _, d := range daemons {
+		if d.Running() {
+			continue
+		}
 		if err := d.Start(); err != nil {
 			return err
 		}
@@ -166,8 +203,8 @@ func (daemons Daemons) Logs() string {
 	var exits string
 	var files []string
 	for _, d := range daemons {
-		if d.Exited() {
-			exits += fmt.Sprintf("%s has exited: %v\n", d.Name, cmp.Or(d.process.Wait(), errors.New("exit status 0")))
+		if p := d.Process(); hasExited(p) {
+			exits += fmt.Sprintf("%s has exited: %v\n", d.Name, cmp.Or(p.Wait(), errors.New("exit status 0")))
 		}
 		if !slices.Contains(files, d.Log) {
 			files = append(files, d.Log)

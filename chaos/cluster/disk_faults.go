@@ -7,10 +7,45 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/proto/status"
 )
+
+// followDiskRules makes the hosts that start from now on follow c.disks.
+func (c *Cluster) followDiskRules() error {
+	if c.disks.File == "" {
+		c.disks.File = filepath.Join(c.run(), "disks")
+		c.cfg.Env = append(slices.Clip(c.cfg.Env), c.disks.Env())
+	}
+	if err := os.MkdirAll(c.run(), 0o700); err != nil {
+		return fmt.Errorf("cannot create the cluster's directory: %w", err)
+	}
+	return nil
+}
+
+// AddDiskRule gives the stores of a host, or the one of HOST/DISK, a fault until undo is called. rule
+// has the syntax of CAIRN_DISK_RULES, such as "sync slow 250ms". Hosts notice it within 50 ms.
+func (c *Cluster) AddDiskRule(host, rule string) (undo func() error, err error) {
+	if c.disks.File == "" {
+		return nil, errNoSickDisks
+	}
+	return c.disks.Add(host, rule)
+}
+
+// IgnoreDiscards makes a host's stores keep the data that they discard, whatever other faults they get.
+func (c *Cluster) IgnoreDiscards(host string) error {
+	if c.disks.File == "" {
+		return errNoSickDisks
+	}
+	return c.disks.IgnoreDiscards(host)
+}
+
+var errNoSickDisks = status.Errorf(status.Unsupported, "this cluster was not started for faults of disks: set Config.SickDisks")
 
 // breakDisk injects a fault into a host's disks. Silent corruption may be permanent.
 func (c *Cluster) breakDisk(a fault.Action, name string) (undo func() error, err error) {

@@ -48,6 +48,9 @@ func (c *Cluster) Break(ctx context.Context, a fault.Action, name string) (undo 
 	if err := c.isolated(a.Do); err != nil {
 		return nil, err
 	}
+	if slices.Contains(diskFaults, a.Do) {
+		return c.breakDisk(a, name)
+	}
 	switch a.Do {
 	case fault.Unplug:
 		return nil, c.unplug(ctx, name)
@@ -59,8 +62,6 @@ func (c *Cluster) Break(ctx context.Context, a fault.Action, name string) (undo 
 		return nil, c.wipe(ctx, name)
 	case fault.Rollback:
 		return c.rollback(name, a.How == "machine")
-	case fault.Full, fault.Slow, fault.SlowSync, fault.SlowRead, fault.Hang, fault.Unreadable, fault.Fail, fault.Flip, fault.Forget, fault.Misplace:
-		return c.breakDisk(a, name)
 	case fault.SystemFull, fault.SystemSlow, fault.SystemReadOnly:
 		return c.breakSystemDisk(ctx, a, name)
 	}

@@ -11,7 +11,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -37,11 +36,9 @@ func Isolate(ctx context.Context) error {
 
 // upIsolated is Up for a cluster whose nodes are connected by a hub.
 func (c *Cluster) upIsolated(ctx context.Context) (err error) {
-	if err := os.MkdirAll(c.run(), 0o700); err != nil {
-		return fmt.Errorf("cannot create the cluster's directory: %w", err)
+	if err := c.followDiskRules(); err != nil {
+		return err
 	}
-	c.disks.File = filepath.Join(c.run(), "disks")
-	c.cfg.Env = append(slices.Clip(c.cfg.Env), c.disks.Env())
 	if c.hub, err = hub.New(append(c.cfg.nodeNames(), hub.Self), c.cfg.Seed); err != nil {
 		return err
 	}
@@ -79,7 +76,7 @@ while [ ! -e "$run/wired" ]; do sleep 0.02; done
 if [ -e "$run/$name.build" ]; then shift; set -- "$(cat "$run/$name.build")" "$@"; fi
 clock=
 if [ -e "$run/$name.clock" ]; then s=$(cat "$run/$name.clock"); clock="--time --monotonic $s --boottime $s"; fi
-exec nsenter --net="$net" unshare --mount $clock sh -c 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"' "$run/$name.boot" "$@"
+exec nsenter --net="$net" unshare --mount $clock sh -c '` + bindBootID + `' "$run/$name.boot" "$@"
 `
 
 // isolateNodes writes the wrapper scripts and boot IDs that make each node appear to run on its
@@ -95,18 +92,9 @@ func (c *Cluster) isolateNodes() error {
 		for _, process := range []string{name, name + "-guard"} { // metadata nodes have no guard; the extra file is harmless
 			errs = append(errs, os.WriteFile(filepath.Join(run, process+".via"), []byte(text), 0o700))
 		}
-		errs = append(errs, newBoot(run, name))
+		errs = append(errs, c.newBoot(name))
 	}
 	return errors.Join(errs...)
-}
-
-// newBoot gives a node a new boot ID from its next start on.
-func newBoot(run, name string) error {
-	id, err := os.ReadFile("/proc/sys/kernel/random/uuid")
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(filepath.Join(run, name+".boot"), id, 0o600)
 }
 
 // wire waits until the cluster has chosen its ports, and routes each port to its node.

@@ -10,11 +10,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/internal/together"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // takeDown kills and holds whole machines at about the same instant, including their fencing agents
@@ -50,9 +53,53 @@ func (c *Cluster) CutPower(ctx context.Context, names ...string) (on func() erro
 	_ = linux.Sleep(ctx, cachedFor) // if the run ends, the power is cut at once
 	on, derr := c.takeDown(names...)
 	for i, undo := range undos { // not earlier, or a host starting meanwhile would see its next boot ID
-		err = errors.Join(err, undo(), newBoot(c.run(), hosts[i]))
+		err = errors.Join(err, undo(), c.newBoot(hosts[i]))
 	}
 	return on, errors.Join(err, derr)
+}
+
+// bindBootID is a shell script that shows the file $0 as the kernel's boot ID, and executes its arguments.
+const bindBootID = `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`
+
+// bootViaText is the wrapper script with which `cairn up` starts a node that may have a boot ID of its own.
+const bootViaText = `#!/bin/sh
+boot=%s
+[ -e "$boot" ] || exec "$@"
+exec unshare --mount sh -c '` + bindBootID + `' "$boot" "$@"
+`
+
+// SetBootID gives nodes a boot ID from their next start on, which tells them of a reboot. With "" they
+// see this machine's again. Another ID needs root or Isolate.
+func (c *Cluster) SetBootID(id string, names ...string) error {
+	if id == "" && c.hub != nil {
+		return status.Errorf(status.Invalid, "the nodes of an isolated cluster need boot IDs of their own")
+	}
+	for _, name := range names {
+		boot := filepath.Join(c.run(), name+".boot")
+		err := errors.Join(os.MkdirAll(c.run(), 0o700), os.RemoveAll(boot)) // running processes keep the old file
+		if id != "" {
+			err = errors.Join(err, os.WriteFile(boot, []byte(id+"\n"), 0o644))
+		}
+		if c.hub == nil && c.Daemon(name) == nil { // the others look for the file at each start
+			script := fmt.Sprintf(bootViaText, ids.ShellWord(boot))
+			for _, process := range []string{name, name + "-guard"} {
+				err = errors.Join(err, os.WriteFile(filepath.Join(c.run(), process+".via"), []byte(script), 0o700))
+			}
+		}
+		if err != nil {
+			return fmt.Errorf("cannot set the boot ID of %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// newBoot gives a node a random boot ID from its next start on.
+func (c *Cluster) newBoot(name string) error {
+	id, err := os.ReadFile("/proc/sys/kernel/random/uuid")
+	if err != nil {
+		return err
+	}
+	return c.SetBootID(strings.TrimSpace(string(id)), name)
 }
 
 // upgrade restarts a node with the other build, or switches it back.

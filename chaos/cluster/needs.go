@@ -14,12 +14,19 @@ import (
 
 var (
 	processFaults = []fault.Verb{fault.Kill, fault.Pause, fault.Hold, fault.Restart, fault.Lose, fault.Steal, fault.Move, fault.Idle, fault.NoFiles}
+	diskFaults    = []fault.Verb{fault.Full, fault.Slow, fault.SlowSync, fault.SlowRead, fault.Hang, fault.Unreadable, fault.Fail, fault.Flip, fault.Forget, fault.Misplace}
 	systemFaults  = []fault.Verb{fault.SystemFull, fault.SystemSlow, fault.SystemReadOnly}
 )
 
 // NeedsIsolation reports whether the cluster can start only after Isolate.
 func (cfg Config) NeedsIsolation() bool {
-	return cfg.Disks != Disks{} || slices.ContainsFunc(cfg.Faults.Rules, func(r fault.Rule) bool { return !slices.Contains(processFaults, r.Do) })
+	return cfg.Disks != Disks{} || slices.ContainsFunc(cfg.Faults.Rules, func(r fault.Rule) bool {
+		return !slices.Contains(processFaults, r.Do) && !cfg.allowedBySickDisks(r.Do)
+	})
+}
+
+func (cfg Config) allowedBySickDisks(do fault.Verb) bool {
+	return cfg.SickDisks && (do == fault.Unplug || slices.Contains(diskFaults, do))
 }
 
 // BreaksSystemDisks reports whether the nodes get system disks that can fail. They last until Close.
@@ -61,7 +68,7 @@ func (cfg Config) Check() error {
 
 // isolated refuses a fault for which the cluster was not prepared.
 func (c *Cluster) isolated(do fault.Verb) error {
-	if c.hub == nil || c.system == nil && slices.Contains(systemFaults, do) || c.cfg.Other == "" && do == fault.Upgrade {
+	if c.hub == nil && !c.cfg.allowedBySickDisks(do) || c.system == nil && slices.Contains(systemFaults, do) || c.cfg.Other == "" && do == fault.Upgrade {
 		return status.Errorf(status.Unsupported, "this cluster was not started for the fault %s: name it in Config.Faults", do)
 	}
 	return nil

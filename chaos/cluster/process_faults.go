@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sort"
 	"strconv"
 	"strings"
 	"syscall"
@@ -22,25 +21,26 @@ import (
 
 // nodes accesses the processes through their pid and hold files.
 func (c *Cluster) nodes() fault.Processes {
-	if c.cfg.Builds {
+	if c.cfg.Builds || len(c.Daemons("")) > 0 {
 		return fault.Processes{Dir: c.cfg.Dir}
 	}
 	return fault.Processes{Dir: c.cfg.Dir, Exe: c.cfg.Bin}
 }
 
-// Names lists the nodes of a kind in order, running or not. It uses the nodes' directories, because
-// a pid file disappears with its process.
-func (c *Cluster) Names(kind string) []string {
-	dirs, err := filepath.Glob(filepath.Join(c.cfg.Dir, kind+"-*"))
-	if err != nil {
-		return nil // Glob fails only for a malformed pattern
+// Names lists the nodes of a kind in order, running or not. For `cairn up` it uses the nodes' directories,
+// because a pid file disappears with its process.
+func (c *Cluster) Names(kind string) (names []string) {
+	for _, d := range c.Daemons(kind) {
+		names = append(names, d.Name)
 	}
-	var out []string
-	for _, d := range dirs {
-		out = append(out, filepath.Base(d))
+	if names == nil {
+		dirs, _ := filepath.Glob(filepath.Join(c.cfg.Dir, kind+"-*")) // it fails only for a malformed pattern
+		for _, d := range dirs {
+			names = append(names, filepath.Base(d))
+		}
 	}
-	sort.Strings(out)
-	return out
+	slices.Sort(names)
+	return names
 }
 
 // Kill sends SIGKILL to a node's process and returns when it is gone. The supervisor restarts it at
@@ -79,19 +79,23 @@ func (c *Cluster) MetaLeader() (string, error) {
 // KillMachines kills all processes of the named hosts or metadata nodes at once, including their
 // fencing agents and guests. Nodes that are not held are restarted.
 func (c *Cluster) KillMachines(names ...string) error {
-	all, err := c.processes()
-	if err != nil {
-		return err
-	}
-	for _, p := range all {
-		if !slices.ContainsFunc(names, func(name string) bool { return hasPath(p.args, filepath.Join(c.cfg.Dir, name)) }) {
-			continue
-		}
-		if err := kill(p.pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-			return err
+	_, err := c.killAll(func(p process) bool {
+		return slices.ContainsFunc(names, func(name string) bool { return hasPath(p.args, filepath.Join(c.cfg.Dir, name)) })
+	})
+	for _, d := range c.Daemons("") {
+		if slices.Contains(names, d.node()) {
+			err = errors.Join(err, d.Signal(syscall.SIGKILL))
 		}
 	}
-	return nil
+	return err
+}
+
+// KillGuests sends SIGKILL to the QEMU processes of a VM or, with "", of all VMs.
+func (c *Cluster) KillGuests(vm string) error {
+	_, err := c.killAll(func(p process) bool {
+		return strings.Contains(p.args, " -name guest=") && (vm == "" || hasPath(p.args, "guest="+vm))
+	})
+	return err
 }
 
 // MachinesOf lists the hosts that run a QEMU process for the VM.
@@ -166,15 +170,17 @@ func (c *Cluster) Signal(sig syscall.Signal, names ...string) error {
 	return nil
 }
 
-// Pids returns the pids of `cairn up` and of the running nodes, in that order.
-func (c *Cluster) Pids() ([]int, error) {
-	pids := []int{c.up.Pid()}
+// Pids returns the pids of `cairn up`, if it runs, and of the running nodes, in that order.
+func (c *Cluster) Pids() (pids []int, _ error) {
+	if c.up != nil {
+		pids = append(pids, c.up.Process().Pid())
+	}
 	for _, name := range append(c.Names(fault.KindMeta), c.Names(fault.KindHost)...) {
 		pid, err := c.Pid(name)
 		if err != nil && !errors.Is(err, status.NotFound) {
 			return nil, err
 		}
-		if err == nil && hasPath(arguments(pid), filepath.Join(c.cfg.Dir, name)) {
+		if d := c.Daemon(name); err == nil && (d != nil && d.Running() || hasPath(arguments(pid), filepath.Join(c.cfg.Dir, name))) {
 			pids = append(pids, pid)
 		}
 	}

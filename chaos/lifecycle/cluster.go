@@ -274,12 +274,12 @@ func (c *cluster) start(daemons ...*daemon) error {
 			return err
 		}
 		if c.guarded && d.kind == "host" && !d.guard.Started() {
-			d.guard = c.process(d, "guard")
+			c.describe(&d.guard, d, "guard")
 			if err := d.guard.Start(); err != nil {
 				return err
 			}
 		}
-		d.proc = c.process(d, d.kind)
+		c.describe(&d.proc, d, d.kind)
 		if err := d.proc.Start(); err != nil {
 			return err
 		}
@@ -288,13 +288,13 @@ func (c *cluster) start(daemons ...*daemon) error {
 	return nil
 }
 
-// process describes a process with the current program, the configuration and the log of d.
-func (c *cluster) process(d *daemon, kind string) rig.Daemon {
+// describe gives a process the current program, the configuration and the log of d.
+func (c *cluster) describe(p *rig.Daemon, d *daemon, kind string) {
 	env := c.environment()
 	if c.rules != nil {
 		env = append(env, c.rules.Env())
 	}
-	return rig.Daemon{Name: d.name, Program: cmp.Or(d.program, c.program), Kind: kind, Config: d.configFile(), Log: d.logFile(), Env: env, Wrapper: c.rebooted}
+	p.Name, p.Program, p.Kind, p.Config, p.Log, p.Env, p.Wrapper = d.name, cmp.Or(d.program, c.program), kind, d.configFile(), d.logFile(), env, c.rebooted
 }
 
 func (d *daemon) stopGuard() { _ = d.guard.Stop(syscall.SIGKILL) } // as in stop
