@@ -163,22 +163,14 @@ func (d *Daemon) Stop(sig syscall.Signal) error {
 	return nil
 }
 
-// Restart stops the daemon with a signal, starts it, and waits until it is ready.
-func (d *Daemon) Restart(ctx context.Context, sig syscall.Signal) error {
-	if err := d.Stop(sig); err != nil {
-		return err
-	}
-	return Daemons{d}.Start(ctx)
-}
-
 // Daemons are started and stopped together.
 type Daemons []*Daemon
 
-// Start starts the daemons that do not run, and then waits until all are ready, so they may depend on
-// each other. The caller stops them, also after an error.
+// Start starts the daemons that are not Started, and then waits until all are ready, so they may depend
+// on each other. The caller stops them, also after an error.
 func (daemons Daemons) Start(ctx context.Context) error {
 	for _, d := range daemons {
-		if d.Running() {
+		if d.Started() {
 			continue
 		}
 		if err := d.Start(); err != nil {

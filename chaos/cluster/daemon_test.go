@@ -36,7 +36,7 @@ func TestRestartOfPausedDaemonUsesNewSettings(t *testing.T) {
 	}
 	succeed(t, d.Signal(syscall.SIGSTOP))
 	d.Program, d.Env = "new", []string{"V=2"}
-	succeed(t, d.Restart(t.Context(), syscall.SIGTERM))
+	succeed(t, errors.Join(d.Stop(syscall.SIGTERM), Daemons{d}.Start(t.Context())))
 	if got, want := d.LastLines(4), "old meta run --config meta.toml \nready\nnew meta run --config meta.toml 2\nready"; got != want {
 		t.Errorf("the log is %q, want %q", got, want)
 	}

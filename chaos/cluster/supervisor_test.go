@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
@@ -73,5 +75,18 @@ func TestAddedDaemonHasNewBootIDAfterPowerCut(t *testing.T) {
 	succeed(t, err)
 	if awaitSuccessor(t, d, old); d.LastLines(2) == before {
 		t.Errorf("the boot ID is still that of %q", before)
+	}
+}
+
+// Close kills every process that ignores SIGTERM.
+func TestCloseKillsHungProcesses(t *testing.T) {
+	c, err := New(Config{Bin: "/bin/sh"})
+	succeed(t, err)
+	for i := range 3 {
+		c.Add(&Daemon{Name: fmt.Sprint("host-", i+1), Wrapper: []string{"sh", "-c", "trap '' TERM; echo ready; exec sleep 1000"}, StopTimeout: time.Millisecond})
+	}
+	succeed(t, c.Daemons("").Start(t.Context())) // they ignore SIGTERM from now on
+	if err := c.Close(); !errors.Is(err, status.Timeout) {
+		t.Errorf("got %v", err)
 	}
 }

@@ -19,7 +19,6 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
-	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -38,16 +37,22 @@ const (
 )
 
 // Cluster is a cairn cluster in a bare lab. Each of the first three hosts also runs a metadata node
-// (only the first, if there are two hosts). Every node is a separate process.
+// (only the first, if there are two hosts). Commands run in the first host's namespace.
 type Cluster struct {
+	*cluster.Cluster
 	lab   *Lab
-	bin   string
 	metas int
-
-	hosts, nodes cluster.Daemons // nodes are the metadata nodes
 }
 
-func (c *Cluster) daemons() cluster.Daemons { return slices.Concat(c.hosts, c.nodes) }
+// newCluster returns a cluster without processes.
+func (l *Lab) newCluster(bin string) (_ *Cluster, err error) {
+	c := &Cluster{lab: l, metas: 3}
+	if l.cfg.Hosts < 3 {
+		c.metas = 1
+	}
+	c.Cluster, err = cluster.New(cluster.Config{Bin: bin, Dir: l.cfg.Dir, Command: []string{"env", "CAIRN_META=" + c.Meta(), bin}, Via: l.starter("host-1")})
+	return c, err
+}
 
 // Meta returns the metadata nodes' addresses, for --meta.
 func (c *Cluster) Meta() string {
@@ -79,9 +84,8 @@ func (l *Lab) StartCluster(ctx context.Context, bin string) (c *Cluster, err err
 	if !l.cfg.Bare {
 		return nil, status.Errorf(status.Invalid, "a cluster configures its hosts' network itself, so the lab must be bare")
 	}
-	c = &Cluster{lab: l, bin: bin, metas: 3}
-	if l.cfg.Hosts < 3 {
-		c.metas = 1
+	if c, err = l.newCluster(bin); err != nil {
+		return nil, err
 	}
 	defer func() {
 		if err != nil {
@@ -106,12 +110,7 @@ func (l *Lab) StartCluster(ctx context.Context, bin string) (c *Cluster, err err
 	}
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
-	for _, d := range c.daemons() {
-		if err := d.WaitReady(ctx); err != nil {
-			return c, err
-		}
-	}
-	return c, nil
+	return c, c.Daemons("").Start(ctx)
 }
 
 func (c *Cluster) hostConfig(i int) machines.Config {
@@ -147,25 +146,23 @@ func writeTOML(path string, v any) (err error) {
 
 // addressed waits until every host has its stable address.
 func (l *Lab) addressed(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, startWait)
-	defer cancel()
-	for i := 1; i <= l.cfg.Hosts; {
-		n := l.nodes[fmt.Sprintf("host-%d", i)]
-		lo, err := n.nl.LinkByName("lo")
-		if err != nil {
-			return err
+	return machines.Wait{Every: 20 * time.Millisecond, Timeout: startWait}.Retry(ctx, func() error {
+		for i := 1; i <= l.cfg.Hosts; i++ {
+			n := l.nodes[fmt.Sprintf("host-%d", i)]
+			lo, err := n.nl.LinkByName("lo")
+			if err != nil {
+				return machines.Final(err)
+			}
+			addrs, err := n.nl.AddrList(lo, syscall.AF_INET)
+			if err != nil {
+				return machines.Final(err)
+			}
+			if !slices.ContainsFunc(addrs, func(a netlink.Addr) bool { return a.IP.String() == Stable(i).String() }) {
+				return status.Errorf(status.Timeout, "host-%d did not configure its address; see %s", i, filepath.Join(l.cfg.Dir, n.name+".log"))
+			}
 		}
-		addrs, err := n.nl.AddrList(lo, syscall.AF_INET)
-		if err != nil {
-			return err
-		}
-		if slices.ContainsFunc(addrs, func(a netlink.Addr) bool { return a.IP.String() == Stable(i).String() }) {
-			i++
-		} else if linux.Sleep(ctx, 20*time.Millisecond) != nil {
-			return status.Errorf(status.Timeout, "host-%d did not configure its address; see %s", i, filepath.Join(l.cfg.Dir, n.name+".log"))
-		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // start runs `cairn KIND run` in a host's namespace. The process dies with that node's thread, and
@@ -173,15 +170,9 @@ func (l *Lab) addressed(ctx context.Context) error {
 func (c *Cluster) start(host int, kind string, cfg machines.Config) error {
 	name := fmt.Sprintf("%s-%d", kind, host)
 	dir := filepath.Join(c.lab.cfg.Dir, name)
-	d := &cluster.Daemon{Name: name, Program: c.bin, Kind: kind, Config: dir + ".toml", Log: dir + ".log",
-		Via: c.lab.starter(fmt.Sprintf("host-%d", host)), StopTimeout: stopWait}
+	d := c.Add(&cluster.Daemon{Name: name, Log: dir + ".log", Via: c.lab.starter(fmt.Sprintf("host-%d", host)), StopTimeout: stopWait})
 	if err := errors.Join(os.MkdirAll(dir, 0o755), cfg.Write(d.Config)); err != nil {
 		return err
-	}
-	if kind == "host" {
-		c.hosts = append(c.hosts, d)
-	} else {
-		c.nodes = append(c.nodes, d)
 	}
 	return d.Start()
 }
@@ -189,33 +180,4 @@ func (c *Cluster) start(host int, kind string, cfg machines.Config) error {
 // starter returns a Starter for processes in a node's namespace.
 func (l *Lab) starter(node string) cluster.Starter {
 	return func(start func() error) error { return l.In(node, start) }
-}
-
-// Pid returns the pid of a host or metadata node, or 0 if there is none.
-func (c *Cluster) Pid(name string) int {
-	for _, d := range c.daemons() {
-		if d.Name == name && d.Started() {
-			return d.Process().Pid()
-		}
-	}
-	return 0
-}
-
-// commands returns a handle that runs cairn commands in the first host's namespace.
-func (c *Cluster) commands() *cluster.Cluster {
-	return cluster.ReachVia(c.lab.starter("host-1"), c.lab.cfg.Dir, []string{"env", "CAIRN_META=" + c.Meta(), c.bin})
-}
-
-// Cairn runs a command in the first host's namespace and returns its stdout.
-func (c *Cluster) Cairn(ctx context.Context, args ...string) (string, error) {
-	return c.commands().Cairn(ctx, args...)
-}
-
-// Close stops all processes, the hosts first.
-func (c *Cluster) Close() error {
-	err := errors.Join(c.hosts.Stop(syscall.SIGTERM), c.nodes.Stop(syscall.SIGTERM))
-	if errors.Is(err, status.Timeout) { // exit statuses do not count: the lab's user may have killed a process
-		return err
-	}
-	return nil
 }

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/netplane/topology"
 	"github.com/cairnstore/cairn/proto/status"
@@ -54,7 +53,7 @@ func newWorldBy(t *testing.T, cfg Config, start func(*Lab, context.Context, stri
 	w := &world{t: t, Lab: l, c: c}
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Log(c.daemons().Logs())
+			t.Log(c.Tail())
 		}
 		must(t, c.Close())
 	})
@@ -77,7 +76,7 @@ func (w *world) cairn(args ...string) string {
 // members returns the volume's revision and its number of in-sync members.
 func (w *world) members() (revision uint64, inSync int) {
 	w.t.Helper()
-	v, err := w.c.commands().ShowVolume(context.Background(), volume)
+	v, err := w.c.ShowVolume(context.Background(), volume)
 	must(w.t, err)
 	for _, m := range v.Members {
 		if m.InSync {
@@ -273,24 +272,11 @@ func (w *world) kept() {
 // exclusion and return.
 const maxStall = 5 * time.Second
 
-// Close kills every process that ignores SIGTERM.
-func TestCloseKillsHungProcesses(t *testing.T) {
-	c := &Cluster{}
-	for i := range 3 {
-		c.hosts = append(c.hosts, &cluster.Daemon{Name: fmt.Sprintf("host-%d", i+1), Log: filepath.Join(t.TempDir(), "log"),
-			Wrapper: []string{"sh", "-c", "trap '' TERM; echo ready; exec sleep 1000"}, StopTimeout: time.Millisecond})
-	}
-	must(t, c.hosts.Start(t.Context())) // they ignore SIGTERM from now on
-	if err := c.Close(); !errors.Is(err, status.Timeout) {
-		t.Errorf("got %v", err)
-	}
-}
-
 // kill kills a host's process and restarts it.
 func (c *Cluster) kill(ctx context.Context, host int) error {
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
-	return c.hosts[host-1].Restart(ctx, syscall.SIGKILL)
+	return errors.Join(c.Daemon(fmt.Sprint("host-", host)).Stop(syscall.SIGKILL), c.Daemons("host").Start(ctx))
 }
 
 // leaked returns how many TCP and UDP packets a host has sent outside the storage network.

@@ -239,7 +239,7 @@ func (m *measurement) refused() (n int) {
 }
 
 func (m *measurement) revision(ctx context.Context) (uint64, error) {
-	v, err := m.c.commands().ShowVolume(ctx, figureVolume)
+	v, err := m.c.ShowVolume(ctx, figureVolume)
 	return v.Revision, err
 }
 
@@ -361,7 +361,10 @@ func (l *Lab) hasRoute(node string, to netip.Prefix) (bool, error) {
 
 // idle measures the CPU and memory use of an idle host and its BIRD.
 func (m *measurement) idle(ctx context.Context) error {
-	host := m.c.Pid("host-1")
+	host, err := m.c.Pid("host-1")
+	if err != nil {
+		return err
+	}
 	bird, err := child(host, "bird")
 	if err != nil {
 		return err

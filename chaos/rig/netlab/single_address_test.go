@@ -23,7 +23,8 @@ const jumbo = 9000
 func newSwitchedWorld(t *testing.T, rule string) *world {
 	t.Helper()
 	start := func(l *Lab, ctx context.Context, bin string) (*Cluster, error) {
-		c := &Cluster{lab: l, bin: bin, metas: 3}
+		c, err := l.newCluster(bin)
+		must(t, err)
 		var peers []machines.Peer
 		for h := 1; h <= 3; h++ {
 			n := l.nodes[fmt.Sprintf("host-%d", h)]
@@ -37,7 +38,6 @@ func newSwitchedWorld(t *testing.T, rule string) *world {
 			at := Stable(h).String() + ":"
 			peers = append(peers, machines.Peer{ID: fmt.Sprintf("meta-%d", h), API: at + apiPort, Raft: at + raftPort})
 		}
-		var err error
 		for i, p := range peers {
 			host := c.hostConfig(i + 1)
 			delete(host, "network")
@@ -46,10 +46,8 @@ func newSwitchedWorld(t *testing.T, rule string) *world {
 		}
 		ctx, cancel := context.WithTimeout(ctx, startWait)
 		defer cancel()
-		for _, d := range c.daemons() {
-			if err == nil {
-				err = d.WaitReady(ctx)
-			}
+		if err == nil {
+			err = c.Daemons("").Start(ctx)
 		}
 		if err != nil {
 			err = errors.Join(err, c.Close())
