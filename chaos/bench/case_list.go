@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -225,7 +226,7 @@ func (r *caseRun) light(ctx context.Context) (contrast, error) {
 
 // kill spares the victim's metadata node.
 func (r *caseRun) kill(ctx context.Context) (x contrast, err error) {
-	victim := r.hosts[replicas-1]
+	victim := r.Daemons(fault.KindHost)[replicas-1]
 	longest := func(dev *nbdclient.Client, ms *float64) (err error) {
 		for i := 0; i < writesNearKill && err == nil; i++ {
 			began := time.Now()

@@ -12,12 +12,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/internal/linux"
@@ -39,10 +39,9 @@ type hardware struct {
 // the near end of the testbed's network, and the others are at the far end. It ends with its testbed.
 type deployment struct {
 	*cairnSide
-	hosts, metas cluster.Daemons
-	devices      []*os.File
-	metricsAddr  string          // of gatewayHost
-	scraper      *http.Transport // set by logInForMetrics
+	devices     []*os.File
+	metricsAddr string          // of gatewayHost
+	scraper     *http.Transport // set by logInForMetrics
 }
 
 // checkLoad checks the options of the benchmarks on a testbed.
@@ -97,7 +96,11 @@ func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, size
 	// The user's logins and settings must not apply. Without a PATH, the hosts spend no time on probing QEMU.
 	env := []string{"HOME=" + testbed.Dir, "CAIRN_SMARTCTL="}
 	command := slices.Concat([]string{"env", "-i"}, env, []string{"CAIRN_META=" + strings.Join(addresses, ":7100,") + ":7100", build.bin})
-	d := &deployment{cairnSide: &cairnSide{Cluster: cluster.Reach(dir, command), name: build.name}, metricsAddr: addresses[0] + metricsPort}
+	c, err := cluster.New(cluster.Config{Bin: build.bin, Dir: dir, Command: command})
+	if err != nil {
+		return nil, err
+	}
+	d := &deployment{cairnSide: &cairnSide{Cluster: c, name: build.name}, metricsAddr: addresses[0] + metricsPort}
 	if _, err := d.Cairn(ctx, "config", "new", "--machines", strings.Join(addresses, ","), "--to", dir); err != nil {
 		return nil, err
 	}
@@ -109,18 +112,14 @@ func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, size
 		if err := d.shrinkReadCache(ctx, m.ConfigFile("host")); err != nil {
 			return nil, err
 		}
-		daemon := func(kind string) *cluster.Daemon {
-			return &cluster.Daemon{Name: fmt.Sprint(kind, "-", i+1), Kind: kind, Program: build.bin, Config: m.ConfigFile(kind), Log: filepath.Join(m.Dir, kind+".log")}
-		}
-		meta, host := daemon("meta"), daemon("host")
-		meta.Env, host.Env = env, slices.Concat(env, hw.env)
+		meta := c.Add(&cluster.Daemon{Name: fmt.Sprint("meta-", i+1), Config: m.ConfigFile("meta"), Env: env})
+		host := c.Add(&cluster.Daemon{Name: fmt.Sprint("host-", i+1), Config: m.ConfigFile("host"), Env: slices.Concat(env, hw.env)})
 		if i > 0 {
 			meta.Via, host.Via = bed.Far, bed.Far
 		}
-		d.metas, d.hosts = append(d.metas, meta), append(d.hosts, host)
 	}
-	bed.Defer(d.close)
-	if err := slices.Concat(d.metas, d.hosts).Start(ctx); err != nil {
+	bed.Defer(c.Abort) // before the devices are removed
+	if err := c.Daemons("").Start(ctx); err != nil {
 		return nil, err
 	}
 	if err := d.awaitStores(ctx, len(ends)*hw.disks); err != nil {
@@ -173,17 +172,10 @@ func (d *deployment) shrinkReadCache(ctx context.Context, config string) error {
 	return machines.EditConfig(config, func(c machines.Config) { c["read_cache"] = "1M" })
 }
 
-// storeRow is a row of `cairn store ls`.
-type storeRow struct{ ID, Path, State string }
-
 func (d *deployment) awaitStores(ctx context.Context, want int) error {
 	ctx, cancel := context.WithTimeout(ctx, startMaxWait)
 	defer cancel()
-	return d.Await(ctx, "all stores are ready", func(ctx context.Context) (bool, string, error) {
-		var stores []storeRow
-		err := d.Query(ctx, &stores, "store", "ls")
-		return len(stores) == want && !slices.ContainsFunc(stores, func(s storeRow) bool { return s.State != "ok" }), fmt.Sprint(stores), err
-	})
+	return d.WaitStores(ctx, want)
 }
 
 // awaitVolumes waits until the replicas of these disks are in sync.
@@ -214,18 +206,16 @@ func (d *deployment) placed(ctx context.Context, disk int) (map[string]uint64, e
 
 // pids leaves out the metadata nodes, which take no part in I/O.
 func (d *deployment) pids() (pids []int, err error) {
-	for _, host := range d.hosts {
+	for _, host := range d.Daemons(fault.KindHost) {
 		if !host.Running() {
-			return nil, fmt.Errorf("a host is not running\n%s", cluster.Daemons{host}.Logs())
+			return nil, fmt.Errorf("a host is not running\n%s", d.Tail())
 		}
 		pids = append(pids, host.Process().Pid())
 	}
 	return pids, nil
 }
 
-func (d *deployment) close() error {
-	return slices.Concat(d.hosts, d.metas).Stop(syscall.SIGKILL)
-}
+func (d *deployment) close() error { return d.Abort() }
 
 // evictEvery is how long data may stay in the page cache during an uncached run.
 const evictEvery = 100 * time.Millisecond

@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
@@ -68,7 +67,7 @@ func (d *deployment) metrics(ctx context.Context) (map[string]float64, error) {
 		}
 	}
 	if sums["store_capacity_bytes"] == 0 {
-		return nil, fmt.Errorf("the host's metrics show no open store (%s)\n%s", reply.Status, cluster.Daemons{d.hosts[0]}.Logs())
+		return nil, fmt.Errorf("the host's metrics show no open store (%s)\n%s", reply.Status, d.Tail())
 	}
 	return sums, nil
 }

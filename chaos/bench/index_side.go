@@ -15,7 +15,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/chunk/store"
@@ -178,7 +177,7 @@ func writtenToDiskOf(dir string) (float64, error) {
 
 // kill kills the host while writes are in flight, and starts it as soon as it has exited.
 func (s *indexSide) kill(ctx context.Context) (x indexSample, err error) {
-	host, write := s.hosts[0], randomWrite(int64(s.sizeBytes), ids.BlockSize)
+	host, write := s.Daemon(gatewayHost), randomWrite(int64(s.sizeBytes), ids.BlockSize)
 	dev, err := nbdclient.Dial(ctx, s.uris[0], nil)
 	if err != nil {
 		return x, err
@@ -208,9 +207,9 @@ func (s *indexSide) kill(ctx context.Context) (x indexSample, err error) {
 		x.firstReadMs = inMs(time.Since(began))
 		return err
 	})
-	wait := machines.Wait{Every: 5 * time.Millisecond, Timeout: startMaxWait}
+	wait := machines.Wait{Every: 5 * time.Millisecond, Timeout: startMaxWait, Logs: s.Tail}
 	if err := wait.Until(ctx, "the volume can be read", func() error { return read.once(ctx, s.uris[0]) }); err != nil {
-		return x, fmt.Errorf("%w\n%s", err, cluster.Daemons{host}.Logs())
+		return x, err
 	}
 	if err = host.WaitReady(ctx); err == nil {
 		_, err = s.observe(ctx)

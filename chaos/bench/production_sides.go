@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/nbd"
@@ -99,8 +101,8 @@ func (p *production) startCluster(ctx context.Context, build twin) error {
 			s.about.SharedStores++
 		}
 	}
-	var stores []storeRow
-	if err := d.Query(ctx, &stores, "store", "ls"); err != nil {
+	stores, err := d.Stores(ctx, "")
+	if err != nil {
 		return err
 	}
 	var caches map[string]uint64
@@ -143,7 +145,7 @@ func (p *production) fillSparseDisks(ctx context.Context, s *contender) error {
 
 // indexCaches returns the size of each store's cache by its path, and the share of the index that they
 // hold. The sizes follow the placement, so that a build gains nothing by using more stores.
-func indexCaches(stores []storeRow, placed map[string]uint64) (caches map[string]uint64, share float64) {
+func indexCaches(stores []cluster.Store, placed map[string]uint64) (caches map[string]uint64, share float64) {
 	caches = map[string]uint64{}
 	var cached, total uint64
 	for _, store := range stores {
@@ -165,8 +167,9 @@ func (d *deployment) restartWithCaches(ctx context.Context, caches map[string]ui
 			return err
 		}
 	}
-	err := d.hosts.Stop(syscall.SIGTERM)
-	for _, host := range d.hosts {
+	hosts := d.Daemons(fault.KindHost)
+	err := hosts.Stop(syscall.SIGTERM)
+	for _, host := range hosts {
 		err = errors.Join(err, machines.EditConfig(host.Config, func(c machines.Config) {
 			for _, store := range c["store"].([]map[string]any) {
 				store["index_cache"] = fmt.Sprint(caches[store["path"].(string)])
@@ -176,7 +179,7 @@ func (d *deployment) restartWithCaches(ctx context.Context, caches map[string]ui
 	if err != nil {
 		return err
 	}
-	if err := d.hosts.Start(ctx); err != nil {
+	if err := hosts.Start(ctx); err != nil {
 		return err
 	}
 	if err := d.awaitStores(ctx, len(caches)); err != nil {

@@ -15,12 +15,13 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 func TestIndexCachesFollowThePlacement(t *testing.T) {
-	stores := []storeRow{{ID: "aa11", Path: "a"}, {ID: "bb22", Path: "b"}, {ID: "cc33", Path: "unused"}}
+	stores := []cluster.Store{{ID: "aa11", Path: "a"}, {ID: "bb22", Path: "b"}, {ID: "cc33", Path: "unused"}}
 	caches, share := indexCaches(stores, map[string]uint64{"aa": 9000 * spanStride, "bb": 27000 * spanStride})
 	want := map[string]uint64{"a": 1000 * indexPageBytes, "b": 3000 * indexPageBytes, "unused": minIndexCache}
 	if !maps.Equal(caches, want) || share != 1.0/9 {

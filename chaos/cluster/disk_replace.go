@@ -18,6 +18,7 @@ import (
 type Store struct {
 	ID      string `json:"id"`
 	Host    string `json:"host"`
+	Path    string `json:"path"`
 	State   string `json:"state"`
 	Retired bool   `json:"retired"`
 }
@@ -28,6 +29,14 @@ func (c *Cluster) Stores(ctx context.Context, host string) (out []Store, err err
 		return nil, err
 	}
 	return slices.DeleteFunc(out, func(s Store) bool { return host != "" && s.Host != host }), nil
+}
+
+// WaitStores waits until the cluster has n stores, and all of them are ok.
+func (c *Cluster) WaitStores(ctx context.Context, n int) error {
+	return c.Await(ctx, "all stores are ok", func(ctx context.Context) (bool, string, error) {
+		stores, err := c.Stores(ctx, "")
+		return len(stores) == n && !slices.ContainsFunc(stores, func(s Store) bool { return s.State != "ok" }), fmt.Sprintf("%+v", stores), err
+	})
 }
 
 // StoreFiles lists the files of a host's stores.
