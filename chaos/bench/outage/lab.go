@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -15,7 +13,6 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/rig/sick"
 	"github.com/cairnstore/cairn/internal/linux"
 )
 
@@ -42,31 +39,18 @@ type lab struct {
 	loads   []*check.Load
 
 	requests atomic.Int64 // of the simple clients (guest.go)
-	scratch  string       // a directory outside the cluster's
-	rules    *sick.Rules
 
 	stop func() error // ends the running load; nil: none runs
 	done <-chan error // the running load's early end
 }
 
 func newLab(ctx context.Context, cfg Config, name string, rounds int) (*lab, error) {
-	scratch, err := os.MkdirTemp("", "cairn-outage-")
-	if err != nil {
-		return nil, err
-	}
-	l := &lab{cfg: cfg, name: name, rounds: rounds, scratch: scratch, rules: &sick.Rules{File: filepath.Join(scratch, "rules")}}
-	var env []string
-	if slices.Contains(needRules, name) {
-		env = append(env, l.rules.Env())
-	}
 	hosts := 0 // the default
 	if name == twoHostsName {
 		hosts = twoHostsOf
 	}
-	if l.Cluster, err = cluster.Start(ctx, cluster.Config{Bin: cfg.Bin, Env: env, Hosts: hosts}); err != nil {
-		return nil, errors.Join(err, os.RemoveAll(scratch))
-	}
-	return l, nil
+	c, err := cluster.Start(ctx, cluster.Config{Bin: cfg.Bin, Hosts: hosts, SickDisks: slices.Contains(needRules, name)})
+	return &lab{Cluster: c, cfg: cfg, name: name, rounds: rounds}, err
 }
 
 func (l *lab) close() error {
@@ -74,7 +58,7 @@ func (l *lab) close() error {
 	if l.stop != nil {
 		err = l.stop()
 	}
-	return errors.Join(err, l.Close(), os.RemoveAll(l.scratch))
+	return errors.Join(err, l.Close())
 }
 
 // talk reports progress.
@@ -185,6 +169,11 @@ func (l *lab) stalls(ctx context.Context, outage func(round int) error) error {
 		l.addMs(round, load.History().Longest(from, load.History().NowNs()))
 		return err
 	})
+}
+
+// reboot gives nodes a boot ID that they have not had, from their next start on.
+func (l *lab) reboot(round int, names ...string) error {
+	return l.SetBootID(fmt.Sprintf("00000000-0000-4000-8000-%012d", round), names...)
 }
 
 // hosts returns all hosts' names. The first is the gateway's.

@@ -5,11 +5,11 @@ package outage
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/fault"
 )
 
 const detachedName = "detached"
@@ -58,7 +58,7 @@ func (l *lab) useDetached(ctx context.Context) error {
 
 // startQuorum boots the first two machines, and returns when they have elected a leader.
 func (l *lab) startQuorum(ctx context.Context, round int) error {
-	if err := reboot(l.Dir(), fmt.Sprintf("00000000-0000-4000-9000-%012d", round)); err != nil {
+	if err := l.reboot(round, append(l.hosts(), l.Names(fault.KindMeta)...)...); err != nil {
 		return err
 	}
 	for _, name := range []string{"meta-1", "meta-2", "host-1", "host-2"} {

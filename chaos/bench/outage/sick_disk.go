@@ -5,8 +5,6 @@ package outage
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -76,24 +74,17 @@ func (l *lab) forgive(ctx context.Context) error {
 	return l.settle(ctx, volumeName)
 }
 
-// storeRow is a row of `cairn store ls`.
-type storeRow struct{ ID, Host, State string }
-
 // awaitStores waits until the cluster has n stores, all of them ok.
 func (l *lab) awaitStores(ctx context.Context, n int) error {
 	ctx, cancel := context.WithTimeout(ctx, settleMaxFor)
 	defer cancel()
-	return l.Await(ctx, "all stores are ok", func(ctx context.Context) (bool, string, error) {
-		var stores []storeRow
-		err := l.Query(ctx, &stores, "store", "ls")
-		return len(stores) == n && !slices.ContainsFunc(stores, func(s storeRow) bool { return s.State != "ok" }), fmt.Sprintf("%+v", stores), err
-	})
+	return l.WaitStores(ctx, n)
 }
 
 // withRules calls do while a host's disk has faults.
 func (l *lab) withRules(host string, rules []string, do func() error) (err error) {
 	for _, rule := range rules {
-		undo, addErr := l.rules.Add(host, rule)
+		undo, addErr := l.AddDiskRule(host, rule)
 		if addErr != nil {
 			return addErr
 		}

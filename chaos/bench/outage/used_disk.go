@@ -20,12 +20,12 @@ const usedDiskBytes = 1 << 30
 // usedDisk gives one host a zeroed and a used loop device, and compares what the kernel reads from them
 // when the host starts. The host is stopped and killed in turn.
 func usedDisk(ctx context.Context, l *lab) (err error) {
-	if err := l.rules.IgnoreDiscards(gateway); err != nil {
+	if err := l.IgnoreDiscards(gateway); err != nil {
 		return err
 	}
 	var disks [2]*machines.Disk
 	for i, name := range []string{"zeroed", "used"} {
-		if disks[i], err = machines.NewDisk(filepath.Join(l.scratch, name), machines.DiskSpec{SizeBytes: usedDiskBytes, Loop: true}); err != nil {
+		if disks[i], err = machines.NewDisk(filepath.Join(l.Dir(), name), machines.DiskSpec{SizeBytes: usedDiskBytes, Loop: true}); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, disks[i].Close()) }()
@@ -93,12 +93,9 @@ type storeDetail struct {
 
 // storesOf returns the IDs of a host's stores.
 func (l *lab) storesOf(ctx context.Context, host string) (ids []string, err error) {
-	var stores []storeRow
-	err = l.Query(ctx, &stores, "store", "ls")
+	stores, err := l.Stores(ctx, host)
 	for _, s := range stores {
-		if s.Host == host {
-			ids = append(ids, s.ID)
-		}
+		ids = append(ids, s.ID)
 	}
 	return ids, err
 }

@@ -5,7 +5,6 @@ package outage
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
@@ -76,7 +75,7 @@ func (l *lab) powerOff(ctx context.Context) error {
 }
 
 func (l *lab) powerOn(ctx context.Context, round int) error {
-	if err := reboot(l.Dir(), fmt.Sprintf("00000000-0000-4000-8000-%012d", round)); err != nil {
+	if err := l.reboot(round, l.hosts()...); err != nil {
 		return err
 	}
 	for _, h := range l.hosts() {
