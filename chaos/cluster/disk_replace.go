@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -149,7 +149,7 @@ func (c *Cluster) rollback(host string, machine bool) (undo func() error, err er
 			if target, linkErr := os.Readlink(f); linkErr == nil { // a store that is kept off the system disk
 				saved[i] = target
 			}
-			err = errors.Join(err, copySparse(saved[i], saved[i]+".old"))
+			err = errors.Join(err, machines.CopyTree(context.Background(), saved[i], saved[i]+".old"))
 		}
 		return err
 	})
@@ -161,11 +161,4 @@ func (c *Cluster) rollback(host string, machine bool) (undo func() error, err er
 			return err
 		})
 	}, err
-}
-
-func copySparse(from, to string) error {
-	if out, err := exec.Command("cp", "--archive", "--sparse=always", from, to).CombinedOutput(); err != nil {
-		return fmt.Errorf("cp %s %s: %w: %s", from, to, err, out)
-	}
-	return nil
 }

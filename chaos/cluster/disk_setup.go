@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/sick"
 )
 
@@ -57,7 +58,7 @@ func (c *Cluster) setUpStores(host string) error {
 	for _, f := range files {
 		if c.system != nil {
 			moved := filepath.Join(c.run(), host+"."+filepath.Base(f))
-			if err := copySparse(f, moved); err != nil {
+			if err := machines.CopyTree(context.Background(), f, moved); err != nil {
 				return err
 			}
 			err = errors.Join(err, os.Remove(f), os.Symlink(moved, f))

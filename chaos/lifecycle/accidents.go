@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"slices"
 	"syscall"
+
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 func accidents() []*operation {
@@ -89,7 +91,7 @@ func writeWrongDisk(ctx context.Context, kind, original, path string) error {
 	var start []byte
 	switch kind {
 	case "shrunk":
-		return errors.Join(copyTree(ctx, original, path), os.Truncate(path, st.Size()/2))
+		return errors.Join(machines.CopyTree(ctx, original, path), os.Truncate(path, st.Size()/2))
 	case "foreign":
 		start = junk()
 	}
@@ -160,5 +162,5 @@ func (r *round) chooseSalvaged(ctx context.Context) error {
 			newest, index = file, backup.Index
 		}
 	}
-	return copyTree(ctx, newest, r.metaFile())
+	return machines.CopyTree(ctx, newest, r.metaFile())
 }

@@ -119,7 +119,7 @@ func (r *round) checkHost(d *daemon, stores int) error {
 	}
 	working := 0
 	for _, s := range h.Stores {
-		if state := s.Usage.GetState(); s.Up && !r.isLost(s.Store.Id) && (state == "ok" || state == "slow" && r.rules != nil) { // that state outlasts its cause
+		if state := s.Usage.GetState(); s.Up && !r.isLost(s.Store.Id) && (state == "ok" || state == "slow" && r.sickDisks) { // that state outlasts its cause
 			working++
 		}
 	}

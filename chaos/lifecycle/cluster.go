@@ -1,4 +1,4 @@
-// This file installs, starts and stops the daemons of a round, and runs commands against them.
+// This file configures the daemons of a round, has chaos/cluster run them, and runs commands against them.
 
 package lifecycle
 
@@ -15,9 +15,10 @@ import (
 	"syscall"
 	"time"
 
-	rig "github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/sick"
+	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/meta/client"
 )
 
@@ -51,52 +52,52 @@ type daemon struct {
 
 	system *sick.SystemDisk // not nil: mounted on lib
 
-	proc    rig.Daemon
-	guard   rig.Daemon // a host's fencing agent, which outlives the host's process
-	started time.Time  // when proc last started
+	proc    *cluster.Daemon
+	guard   *cluster.Daemon // a host's fencing agent, which outlives the host's process
+	started time.Time       // when proc last started
 }
 
-// cluster holds the daemons of one round. Each machine has its own loopback address.
-type cluster struct {
+// A site holds the daemons of one round. Each machine has its own loopback address.
+type site struct {
+	rig       *cluster.Cluster // nil before install
 	program   string
 	dir       string
 	subnet    int // addresses are 127.subnet.0.machine
 	storeSize string
 	hosts     []*daemon
 	metas     []*daemon
-	machines  int            // the highest number given to one
-	disks     int            // how many have been made
-	guarded   bool           // hosts have fencing agents and a bridge
-	emptied   bool           // a disk was taken out of a running host
-	names     map[string]int // how many have been given, by kind
+	machines  int  // the highest number given to one
+	disks     int  // how many have been made
+	guarded   bool // hosts have fencing agents and a bridge
+	emptied   bool // a disk was taken out of a running host
 	meta      *client.Client
 
 	hasSafeCopies bool // its exports are of one instant, and its copies of encrypted data need --no-encrypt
 
-	rebuildsSoon bool     // the hosts have a short replace_after
-	rebooted     []string // not nil: the command prefix that gives daemons another boot ID
+	rebuildsSoon bool   // the hosts have a short replace_after
+	bootID       string // not "": daemons start with it instead of this machine's
 
-	rules     *sick.Rules // not nil: the hosts follow them
+	sickDisks bool // the hosts follow disk rules
 	mounted   []*sick.SystemDisk
 	meanwhile func(context.Context) (done func()) // not nil: runs beside each command
 }
 
-func (c *cluster) ip(machine int) string { return fmt.Sprintf("127.%d.0.%d", c.subnet, machine) }
+func (c *site) ip(machine int) string { return fmt.Sprintf("127.%d.0.%d", c.subnet, machine) }
 
-func (c *cluster) address(machine, port int) string {
+func (c *site) address(machine, port int) string {
 	return fmt.Sprintf("%s:%d", c.ip(machine), port)
 }
 
-func (c *cluster) metaAddresses() (list []string) {
+func (c *site) metaAddresses() (list []string) {
 	for _, m := range c.metas {
 		list = append(list, c.address(m.machine, 7100))
 	}
 	return list
 }
 
-func (c *cluster) daemons() []*daemon { return slices.Concat(c.metas, c.hosts) }
+func (c *site) daemons() []*daemon { return slices.Concat(c.metas, c.hosts) }
 
-func (c *cluster) named(name string) *daemon {
+func (c *site) named(name string) *daemon {
 	for _, d := range c.daemons() {
 		if d.name == name {
 			return d
@@ -106,17 +107,20 @@ func (c *cluster) named(name string) *daemon {
 }
 
 // onMachine returns the daemons of a machine.
-func (c *cluster) onMachine(machine int) []*daemon {
+func (c *site) onMachine(machine int) []*daemon {
 	return slices.DeleteFunc(c.daemons(), func(d *daemon) bool { return d.machine != machine })
 }
 
-func (c *cluster) nextMachine() int {
+func (c *site) nextMachine() int {
 	c.machines++
 	return c.machines
 }
 
 // install writes the files of a new cluster's first machines, as the manual says.
-func (c *cluster) install(ctx context.Context, count, stores int) error {
+func (c *site) install(ctx context.Context, count, stores int) (err error) {
+	if c.rig, err = cluster.New(cluster.Config{Bin: c.program, Dir: c.dir, SickDisks: c.sickDisks}); err != nil {
+		return err
+	}
 	var addrs []string
 	first := c.machines + 1
 	for range count {
@@ -148,25 +152,24 @@ func (c *cluster) install(ctx context.Context, count, stores int) error {
 	return c.connect()
 }
 
-func (c *cluster) newName(kind string) string {
-	if c.names == nil {
-		c.names = map[string]int{}
-	}
-	c.names[kind]++
-	return fmt.Sprintf("%s-%d", kind, c.names[kind])
+// newDaemon names a daemon, and adds its processes to the cluster.
+func (c *site) newDaemon(kind string, machine int, config map[string]any) *daemon {
+	name := fmt.Sprint(kind, "-", len(c.rig.Daemons(kind))+1)
+	d := &daemon{kind: kind, name: name, machine: machine, dir: filepath.Join(c.dir, name), config: config}
+	d.proc = c.rig.Add(&cluster.Daemon{Name: name, Config: d.configFile(), Log: d.logFile()})
+	d.guard = c.rig.Add(&cluster.Daemon{Name: name + "-guard", Config: d.configFile(), Log: d.logFile()})
+	return d
 }
 
-func (c *cluster) addMeta(machine int, config map[string]any) *daemon {
-	d := &daemon{kind: "meta", name: c.newName("meta"), machine: machine, config: config}
-	d.dir = filepath.Join(c.dir, d.name)
+func (c *site) addMeta(machine int, config map[string]any) *daemon {
+	d := c.newDaemon("meta", machine, config)
 	c.metas = append(c.metas, d)
 	return d
 }
 
 // addHost gives a new host its keys, and the paths of its stores.
-func (c *cluster) addHost(machine, stores int, config map[string]any) (*daemon, error) {
-	d := &daemon{kind: "host", name: c.newName("host"), machine: machine, config: config}
-	d.dir = filepath.Join(c.dir, d.name)
+func (c *site) addHost(machine, stores int, config map[string]any) (*daemon, error) {
+	d := c.newDaemon("host", machine, config)
 	err := errors.Join(os.MkdirAll(filepath.Join(d.dir, "disks"), 0o700), os.MkdirAll(filepath.Join(d.dir, "keys"), 0o700))
 	for range stores {
 		d.disks = append(d.disks, c.newDisk(d))
@@ -192,7 +195,7 @@ func (c *cluster) addHost(machine, stores int, config map[string]any) (*daemon, 
 	return d, err
 }
 
-func (c *cluster) newDisk(d *daemon) string {
+func (c *site) newDisk(d *daemon) string {
 	c.disks++
 	return filepath.Join(d.dir, "disks", fmt.Sprint("disk-", c.disks))
 }
@@ -204,7 +207,7 @@ func (d *daemon) systemDisk() string         { return filepath.Join(d.dir, "lib"
 func (d *daemon) stateDir() string           { return filepath.Join(d.systemDisk(), d.kind) }
 
 // configure writes a daemon's configuration with the current addresses.
-func (c *cluster) configure(d *daemon) error {
+func (c *site) configure(d *daemon) error {
 	if d.ownsConfig {
 		return nil
 	}
@@ -265,49 +268,34 @@ func (d *daemon) writeConfig(config machines.Config) error {
 }
 
 // start starts those of the daemons that are stopped.
-func (c *cluster) start(daemons ...*daemon) error {
+func (c *site) start(daemons ...*daemon) error {
 	for _, d := range daemons {
 		if d.proc.Started() {
 			continue
 		}
-		if err := c.configure(d); err != nil {
+		if err := errors.Join(c.configure(d), c.rig.SetBootID(c.bootID, d.name)); err != nil {
 			return err
 		}
+		procs := cluster.Daemons{d.proc}
 		if c.guarded && d.kind == "host" && !d.guard.Started() {
-			c.describe(&d.guard, d, "guard")
-			if err := d.guard.Start(); err != nil {
+			procs = cluster.Daemons{d.guard, d.proc}
+		}
+		for _, p := range procs {
+			p.Program, p.Env = cmp.Or(d.program, c.program), c.environment()
+			if err := p.Start(); err != nil {
 				return err
 			}
-		}
-		c.describe(&d.proc, d, d.kind)
-		if err := d.proc.Start(); err != nil {
-			return err
 		}
 		d.started = time.Now()
 	}
 	return nil
 }
 
-// describe gives a process the current program, the configuration and the log of d.
-func (c *cluster) describe(p *rig.Daemon, d *daemon, kind string) {
-	env := c.environment()
-	if c.rules != nil {
-		env = append(env, c.rules.Env())
-	}
-	p.Name, p.Program, p.Kind, p.Config, p.Log, p.Env, p.Wrapper = d.name, cmp.Or(d.program, c.program), kind, d.configFile(), d.logFile(), env, c.rebooted
-}
-
 func (d *daemon) stopGuard() { _ = d.guard.Stop(syscall.SIGKILL) } // as in stop
 
 // stop ends daemons with a signal, all at once, and waits for them.
 func stop(how syscall.Signal, daemons ...*daemon) {
-	var procs rig.Daemons
-	for _, d := range daemons {
-		if !slices.Contains(procs, &d.proc) {
-			procs = append(procs, &d.proc)
-		}
-	}
-	_ = procs.Stop(how) // amid faults, a daemon may exit with an error or have to be killed
+	_ = together.Do(daemons, func(d *daemon) error { return d.proc.Stop(how) }) // amid faults, a daemon may exit with an error or have to be killed
 }
 
 func send(signal syscall.Signal, daemons ...*daemon) {
@@ -317,7 +305,7 @@ func send(signal syscall.Signal, daemons ...*daemon) {
 }
 
 // connect creates the metadata client for the current nodes.
-func (c *cluster) connect() (err error) {
+func (c *site) connect() (err error) {
 	if c.meta != nil {
 		err = c.meta.Close()
 	}
@@ -325,10 +313,9 @@ func (c *cluster) connect() (err error) {
 	return err
 }
 
-func (c *cluster) close() (err error) {
-	stop(syscall.SIGKILL, c.daemons()...)
-	for _, d := range c.hosts {
-		d.stopGuard()
+func (c *site) close() (err error) {
+	if c.rig != nil {
+		_ = c.rig.Daemons("").Stop(syscall.SIGKILL) // as in stop
 	}
 	c.killQEMUs("")
 	for _, disk := range c.mounted {
@@ -342,7 +329,7 @@ func (c *cluster) close() (err error) {
 
 // environment keeps the user's own clusters and credentials away from the round. GOGC spares
 // short commands a collection, which is a quarter of their start-up time.
-func (c *cluster) environment() []string {
+func (c *site) environment() []string {
 	return []string{"PATH=" + os.Getenv("PATH"), "GOMAXPROCS=" + os.Getenv("GOMAXPROCS"), "GOGC=400", "CAIRN_SMARTCTL=", "HOME=" + c.dir, "TMPDIR=" + c.dir, "CAIRN_META=" + strings.Join(c.metaAddresses(), ",")}
 }
 
@@ -361,7 +348,7 @@ func (r result) String() string {
 }
 
 // cairn runs a command. start, if not nil, starts its process.
-func (c *cluster) cairn(ctx context.Context, start func(*exec.Cmd) error, args ...string) (result, error) {
+func (c *site) cairn(ctx context.Context, start func(*exec.Cmd) error, args ...string) (result, error) {
 	limited, cancel := context.WithTimeout(ctx, commandWait)
 	defer cancel()
 	var out, errs strings.Builder
@@ -385,18 +372,10 @@ func (c *cluster) cairn(ctx context.Context, start func(*exec.Cmd) error, args .
 }
 
 // must runs a command that has to succeed, and returns its output.
-func (c *cluster) must(ctx context.Context, args ...string) (string, error) {
+func (c *site) must(ctx context.Context, args ...string) (string, error) {
 	r, err := c.cairn(ctx, nil, args...)
 	if err == nil && r.status != 0 {
 		err = violated(refusal, "%v", r)
 	}
 	return strings.TrimSpace(r.out), err
-}
-
-// copyTree copies files, preserving holes.
-func copyTree(ctx context.Context, from, to string) error {
-	if out, err := exec.CommandContext(ctx, "cp", "-a", "--sparse=always", from, to).CombinedOutput(); err != nil {
-		return fmt.Errorf("cp: %w: %s", err, out)
-	}
-	return nil
 }

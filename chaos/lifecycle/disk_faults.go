@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"github.com/cairnstore/cairn/chaos/rig/lun"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -121,13 +122,17 @@ func failedSync(ctx context.Context, r *round, a []string) (err error) {
 		}
 	}
 	return inOrder(ctx,
-		restart(syscall.SIGTERM, func() error { return errors.Join(copyTree(ctx, path, moved), os.Remove(path), os.Symlink(moved, path)) }),
+		restart(syscall.SIGTERM, func() error {
+			return errors.Join(machines.CopyTree(ctx, path, moved), os.Remove(path), os.Symlink(moved, path))
+		}),
 		r.resume,
 		func(context.Context) error { return disk.Fill() },
 		r.allGuestsWrite,
 		restart(syscall.SIGKILL, disk.Free),
 		r.resume,
-		restart(syscall.SIGTERM, func() error { return errors.Join(lun.DropCache(moved), os.Remove(path), copyTree(ctx, moved, path)) }),
+		restart(syscall.SIGTERM, func() error {
+			return errors.Join(lun.DropCache(moved), os.Remove(path), machines.CopyTree(ctx, moved, path))
+		}),
 		r.resume,
 		func(ctx context.Context) error { return r.scrubHost(ctx, d) },
 		func(ctx context.Context) error { return r.verifyAll(ctx, d.name) })

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -209,7 +210,7 @@ func newCluster(ctx context.Context, r *round, a []string) error {
 	own := r.hostState(d.name).GetStores()
 	stop(syscall.SIGTERM, d)
 	dir := filepath.Join(r.dir, "other")
-	other := &round{cluster: &cluster{program: r.program, dir: dir, subnet: r.subnet, storeSize: r.storeSize, machines: maxMachines}, patience: r.patience}
+	other := &round{site: &site{program: r.program, dir: dir, subnet: r.subnet, storeSize: r.storeSize, machines: maxMachines}, patience: r.patience}
 	err = errors.Join(os.Mkdir(dir, 0o700), other.useDisks(ctx, d.disks, own))
 	if err = errors.Join(err, other.close(), os.RemoveAll(dir), r.start(d)); err != nil {
 		return err
@@ -265,7 +266,7 @@ func cloneMachine(ctx context.Context, r *round, a []string) error {
 	r.machinesChanged()
 	err = freeze(ctx, d)
 	for i, disk := range d.disks {
-		err = errors.Join(err, copyTree(ctx, disk, clone.disks[i]))
+		err = errors.Join(err, machines.CopyTree(ctx, disk, clone.disks[i]))
 	}
 	send(syscall.SIGCONT, d)
 	if err = errors.Join(err, r.start(clone)); err != nil {

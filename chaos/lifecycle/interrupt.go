@@ -37,7 +37,7 @@ type interposer struct {
 
 // interrupted runs a command, and reports whether it got as far as the planned call. A daemon
 // that was killed is started again. s may be nil, and an empty plan never interrupts.
-func (c *cluster) interrupted(ctx context.Context, plan Interrupt, s *service, args []string) (r result, fired bool, err error) {
+func (c *site) interrupted(ctx context.Context, plan Interrupt, s *service, args []string) (r result, fired bool, err error) {
 	p := &interposer{plan: plan, command: make(chan *os.Process, 1)}
 	p.link, err = s.open()
 	defer p.link.close()
@@ -65,7 +65,7 @@ func (c *cluster) interrupted(ctx context.Context, plan Interrupt, s *service, a
 }
 
 // watch runs the command. A daemon that crashes meanwhile comes back, as under systemd.
-func (p *interposer) watch(ctx context.Context, c *cluster, args []string, restore func() error) (r result, err error) {
+func (p *interposer) watch(ctx context.Context, c *site, args []string, restore func() error) (r result, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -107,7 +107,7 @@ func (p *interposer) countLocal() bool {
 	return p.plan.How == lostReply
 }
 
-func (p *interposer) revive(c *cluster) error {
+func (p *interposer) revive(c *site) error {
 	d := p.victim.Swap(nil)
 	if d == nil {
 		return nil
@@ -117,7 +117,7 @@ func (p *interposer) revive(c *cluster) error {
 }
 
 // intercept takes the place of a daemon's socket until restore is called.
-func (p *interposer) intercept(ctx context.Context, c *cluster, d *daemon) (restore func() error, err error) {
+func (p *interposer) intercept(ctx context.Context, c *site, d *daemon) (restore func() error, err error) {
 	port := 7111
 	if d.kind == "meta" {
 		port = 7100

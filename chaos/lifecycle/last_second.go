@@ -86,7 +86,7 @@ func loseLastSecond(ctx context.Context, r *round, a []string) error {
 		return err
 	}
 	stop(syscall.SIGTERM, r.hosts...) // back to the boot ID that commands see
-	r.rebooted = nil
+	r.bootID = ""
 	if err := r.start(r.hosts...); err != nil {
 		return err
 	}
@@ -118,7 +118,8 @@ func (r *round) forgetWrites(ctx context.Context, id string, d *daemon) error {
 		return err
 	}
 	r.machinesChanged()
-	return errors.Join(r.blackOut(), r.returnToImage(d))
+	r.blackOut()
+	return r.returnToImage(d)
 }
 
 // goOnWithout waits until a volume is served from the replica on d alone.

@@ -23,7 +23,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/cell"
-	"github.com/cairnstore/cairn/chaos/rig/sick"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/platform"
 )
@@ -159,7 +158,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 	if (run.Script != nil || run.Round > 0) && run.looksFor == "" {
 		trace = io.MultiWriter(&log, run.Progress)
 	}
-	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage(),
+	r := &round{site: &site{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage(),
 		hasQEMU: run.hasQEMU && goal == nil, alwaysGuests: run.Guests, nextRelease: run.nextRelease}
 	var tracing sync.Mutex // guests and the end of a fault trace too
 	r.trace = func(format string, args ...any) {
@@ -169,9 +168,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 	}
 	r.meanwhile, r.hasSafeCopies = r.tendMeanwhile, run.hasSafeCopies
 	r.rebuildsSoon = run.PermanentFailures || script != nil && slices.ContainsFunc(script.Steps, losesForGood)
-	if run.SickDisks || r.rebuildsSoon || script != nil && slices.ContainsFunc(script.Steps, func(s Step) bool { return operationNamed(s.Op).sick }) {
-		r.rules = &sick.Rules{File: filepath.Join(r.dir, "disk-rules")}
-	}
+	r.sickDisks = run.SickDisks || r.rebuildsSoon || script != nil && slices.ContainsFunc(script.Steps, func(s Step) bool { return operationNamed(s.Op).sick })
 	shape, next, wanted := run.course(r, number, goal)
 	p := &played{number: number, script: Script{Shape: shape}, coverage: r.coverage}
 	more := func() bool { return r.coverage.steps < steps && wanted() }

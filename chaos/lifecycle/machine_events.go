@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"syscall"
+
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // machineEvents are outages and reboots.
@@ -265,7 +267,7 @@ func (r *round) copyImage(ctx context.Context, d *daemon) error {
 		return err
 	}
 	defer send(syscall.SIGCONT, d)
-	return errors.Join(copyTree(ctx, d.stateDir(), r.imageDir()), copyTree(ctx, filepath.Join(d.dir, "disks"), r.imageDir()))
+	return errors.Join(machines.CopyTree(ctx, d.stateDir(), r.imageDir()), machines.CopyTree(ctx, filepath.Join(d.dir, "disks"), r.imageDir()))
 }
 
 func (r *round) returnToImage(d *daemon) (err error) {

@@ -169,9 +169,10 @@ func (r *round) eachChunk(ctx context.Context, visit func(*pb.Volume, *pb.Chunk)
 func (r *round) strike(ctx context.Context, v victim) (err error) {
 	switch v.failure {
 	case hostOff:
-		err = r.blackOut()
+		r.blackOut()
 	case diskMissing:
-		err = errors.Join(r.blackOut(), os.Remove(v.path))
+		r.blackOut()
+		err = os.Remove(v.path)
 	case deadDisk:
 		err = r.breakDisk(ctx, v, "any fails EIO")
 	case hungDisk:
@@ -196,13 +197,11 @@ func (r *round) strike(ctx context.Context, v victim) (err error) {
 }
 
 // blackOut kills all daemons at one instant. They start again with a new boot ID, which tells them of a power loss.
-func (r *round) blackOut() error {
+func (r *round) blackOut() {
 	send(syscall.SIGSTOP, r.daemons()...)
 	stop(syscall.SIGKILL, r.daemons()...)
 	r.powerOff(false, r.hosts...)
-	file := filepath.Join(r.dir, "boot-id")
-	r.rebooted = []string{"unshare", "--mount", "sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, file}
-	return os.WriteFile(file, fmt.Appendf(nil, "00000000-0000-4000-8000-%012d\n", len(r.lostStores)), 0o644)
+	r.bootID = fmt.Sprintf("00000000-0000-4000-8000-%012d", len(r.lostStores))
 }
 
 // breakDisk gives a disk a fault.
@@ -210,7 +209,7 @@ func (r *round) breakDisk(ctx context.Context, v victim, rule string) error {
 	if err := r.awaitHost(ctx, v.host); err != nil {
 		return err
 	}
-	if _, err := r.rules.Add(v.host.name+"/"+filepath.Base(v.path), rule); err != nil {
+	if _, err := r.rig.AddDiskRule(v.host.name+"/"+filepath.Base(v.path), rule); err != nil {
 		return err
 	}
 	return linux.Sleep(ctx, rulesDelay)
@@ -240,7 +239,7 @@ func (r *round) orphaned(id string) bool { return r.holder(id) != "" && r.named(
 // awaitExports keeps guests from connecting too early after a power cut. A host would take their retries for
 // those of clients that have outlived it, and fail their flushes.
 func (r *round) awaitExports(ctx context.Context) error {
-	if r.rebooted == nil {
+	if r.bootID == "" {
 		return nil
 	}
 	return r.eventually(ctx, func() error {

@@ -54,7 +54,7 @@ var errSkipped = errors.New("skipped")
 
 // round is one cluster, the model of what it holds, and what was done to its machines.
 type round struct {
-	*cluster
+	*site
 	patience     time.Duration // timeout for anything the cluster does automatically
 	looksFor     rule          // while a failure is shrunk: the rule that it breaks
 	coverage     *coverage

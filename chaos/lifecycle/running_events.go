@@ -189,7 +189,7 @@ func (r *round) powerOff(forgetful bool, daemons ...*daemon) {
 var uidLine = regexp.MustCompile(`\nUid:\s+([0-9]+)`)
 
 // killQEMUs kills the QEMU processes of a host or, with "", all.
-func (c *cluster) killQEMUs(host string) []qemu {
+func (c *site) killQEMUs(host string) []qemu {
 	doomed := slices.DeleteFunc(c.qemus(), func(q qemu) bool { return host != "" && q.host != host })
 	for _, q := range doomed {
 		proc, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", q.pid)) // it may have ended

@@ -40,7 +40,7 @@ type qemu struct {
 var memoryOption = regexp.MustCompile("\x00-m\x00size=([0-9]+)k")
 
 // qemus lists the QEMU processes of the cluster's hosts, including hosts that it has forgotten.
-func (c *cluster) qemus() (out []qemu) {
+func (c *site) qemus() (out []qemu) {
 	pidfile := regexp.MustCompile("\x00-pidfile\x00(" + regexp.QuoteMeta(c.dir) + "/([^/]+)/lib/host/vm/([^/]+))/")
 	files, _ := filepath.Glob("/proc/[0-9]*/cmdline") // the pattern is valid
 	for _, file := range files {

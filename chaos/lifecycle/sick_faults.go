@@ -82,7 +82,7 @@ const rulesDelay = 150 * time.Millisecond
 // diskRule is a fault of all stores of a host, below their staging areas.
 func diskRule(rule string) func(context.Context, *round, *daemon) (func() error, error) {
 	return func(ctx context.Context, r *round, d *daemon) (func() error, error) {
-		undo, err := r.rules.Add(d.name, rule)
+		undo, err := r.rig.AddDiskRule(d.name, rule)
 		if err != nil {
 			return nil, err
 		}
@@ -122,7 +122,7 @@ func corruptStores(ctx context.Context, r *round, d *daemon) error {
 // leaveOldSegments makes a host's stores ignore discards for the rest of the round, and has them fill and
 // free some segments. The guests of a round write too little for that.
 func leaveOldSegments(ctx context.Context, r *round, d *daemon) error {
-	if err := errors.Join(r.rules.IgnoreDiscards(d.name), r.returnToService(ctx)); err != nil {
+	if err := errors.Join(r.rig.IgnoreDiscards(d.name), r.returnToService(ctx)); err != nil {
 		return err
 	}
 	const chunks, bytesEach = 4, 6 << 20
@@ -147,7 +147,7 @@ func leaveOldSegments(ctx context.Context, r *round, d *daemon) error {
 // writeOldData turns a host's stores into ones that were made on used disks without discards.
 func writeOldData(ctx context.Context, r *round, d *daemon) error {
 	stop(syscall.SIGTERM, d)
-	err := r.rules.IgnoreDiscards(d.name)
+	err := r.rig.IgnoreDiscards(d.name)
 	for _, path := range d.disks {
 		err = errors.Join(err, sick.WriteOldData(path))
 	}

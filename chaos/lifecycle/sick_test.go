@@ -49,7 +49,7 @@ func TestFirstThirdHasEachFaultAndReplicaCount(t *testing.T) {
 
 func TestStepMeetsOnlyTheDisksThatItUses(t *testing.T) {
 	sickHost := &daemon{name: "host-1", machine: 1}
-	r := &round{cluster: &cluster{metas: []*daemon{{machine: 1}}}, model: newModel(), volumes: map[string]*pb.Volume{
+	r := &round{site: &site{metas: []*daemon{{machine: 1}}}, model: newModel(), volumes: map[string]*pb.Volume{
 		"here":  {Members: []*pb.Member{{Host: "host-1"}, {Host: "host-2"}}},
 		"there": {Members: []*pb.Member{{Host: "host-2"}}},
 	}}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -102,7 +103,7 @@ func saveSystemDisks(ctx context.Context, r *round, _ []string) error {
 		}
 	}
 	for _, d := range r.daemons() {
-		if err := errors.Join(os.RemoveAll(d.systemSnapshot()), copyTree(ctx, d.stateDir(), d.systemSnapshot())); err != nil {
+		if err := errors.Join(os.RemoveAll(d.systemSnapshot()), machines.CopyTree(ctx, d.stateDir(), d.systemSnapshot())); err != nil {
 			return err
 		}
 	}

@@ -3,6 +3,7 @@
 package machines
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -69,6 +70,14 @@ func (d *Disk) Close() error {
 		return nil
 	}
 	return device.Close()
+}
+
+// CopyTree copies a file or a directory, and preserves its holes.
+func CopyTree(ctx context.Context, from, to string) error {
+	if out, err := exec.CommandContext(ctx, "cp", "--archive", "--sparse=always", from, to).CombinedOutput(); err != nil {
+		return fmt.Errorf("cp %s %s: %w: %s", from, to, err, out)
+	}
+	return nil
 }
 
 // run runs a program and returns its trimmed standard output.
