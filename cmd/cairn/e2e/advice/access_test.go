@@ -9,7 +9,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -42,8 +41,8 @@ func TestLongRevokedUser(t *testing.T) {
 }
 
 // startUnadmitted runs a daemon that may never become ready, until stop is called.
-func startUnadmitted(c *testkit.Cluster, kind, name string) (stop func()) {
-	d := &cluster.Daemon{Name: name, Program: c.Program, Kind: kind, Config: configOf(c, name), Log: filepath.Join(c.Dir, "log", name+".log")}
+func startUnadmitted(c *testkit.Cluster, name string) (stop func()) {
+	d := c.Daemon(name)
 	c.Must(d.Start())
 	stop = func() { c.Must(d.Stop(syscall.SIGKILL)) }
 	c.T.Cleanup(stop)
@@ -59,7 +58,7 @@ func startWithOldKey(c *testkit.Cluster, kind, name string) (stop func()) {
 	c.Stop(name, syscall.SIGTERM)
 	edit(c, name, func(cfg machines.Config) { delete(cfg, "join_token") })
 	back()
-	return startUnadmitted(c, kind, name)
+	return startUnadmitted(c, name)
 }
 
 func TestLongHostWithOutdatedKey(t *testing.T) {
@@ -94,7 +93,7 @@ func TestLongNodeHasLostItsKey(t *testing.T) {
 	logIn(c, c.OK("user", "add", "ann", "--role", "admin"))
 	c.Stop("meta-3", syscall.SIGTERM)
 	c.Must(os.RemoveAll(filepath.Join(c.Dir, "identity", "meta-3")))
-	stop := startUnadmitted(c, "meta", "meta-3")
+	stop := startUnadmitted(c, "meta-3")
 	a := c.AwaitFinding("meta-key-unknown", "set join_token")
 	stop()
 	restartWith(c, "meta-3", "join_token", a.Run("meta token"))

@@ -6,7 +6,8 @@
 // Until. Every helper fails the test on an error, and a failed test prints the end of the daemons'
 // logs.
 //
-// Helpers that only one subject needs stay with that subject's tests.
+// The kit leaves processes to chaos/cluster. Helpers that only one subject needs stay with that
+// subject's tests.
 package testkit
 
 import (
@@ -19,8 +20,6 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/rig/machines"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 )
 
 // A Cluster is a set of running daemons, as one test sees it.
@@ -34,15 +33,24 @@ type Cluster struct {
 	// Address, if set, replaces the flags with which commands find the cluster.
 	Address []string
 
-	scratch string                     // for the files of the test
-	up      *machines.Process          // `cairn up`
-	daemons map[string]*cluster.Daemon // of configured machines, from their first start
+	scratch string           // for the files of the test
+	rig     *cluster.Cluster // runs the processes
 }
 
 // At returns the local cluster in dir, without starting it.
 func At(t *testing.T, dir string) *Cluster {
 	t.Helper()
-	return &Cluster{T: t, Dir: dir, Program: Binary(t), scratch: filepath.Dir(dir)}
+	return at(t, dir, nil)
+}
+
+// at returns the local cluster in dir, with the flags for `cairn up`.
+func at(t *testing.T, dir string, flags []string) *Cluster {
+	t.Helper()
+	c := &Cluster{T: t, Dir: dir, Program: Binary(t), scratch: filepath.Dir(dir)}
+	var err error
+	c.rig, err = cluster.New(cluster.Config{Bin: c.Program, Dir: dir, Args: flags, Verbatim: true, UpTimeout: upTimeout})
+	c.Must(err)
+	return c
 }
 
 // address appends the flags with which a command finds the cluster.
@@ -125,22 +133,15 @@ func (c *Cluster) Beside(name string) string { return filepath.Join(c.scratch, n
 func (c *Cluster) Pid(name string) int {
 	c.T.Helper()
 	if name == "up" {
-		return c.up.Pid()
+		return c.up().Pid()
 	}
-	if d := c.daemons[name]; d != nil && d.Started() {
-		return d.Process().Pid()
-	}
-	pid, err := local.ReadPid(filepath.Join(c.Dir, "run", name+".pid"))
-	if err != nil || pid == 0 { // a signal to 0 would reach the test's own process group
-		c.T.Fatalf("%s has no process of its own (%v)", name, err)
-	}
+	pid, err := c.rig.Pid(name)
+	c.Must(err)
 	return pid
 }
 
 // Signal sends sig to the named daemons.
 func (c *Cluster) Signal(sig syscall.Signal, names ...string) {
 	c.T.Helper()
-	for _, name := range names {
-		c.Must(syscall.Kill(c.Pid(name), sig))
-	}
+	c.Must(c.rig.Signal(sig, names...))
 }

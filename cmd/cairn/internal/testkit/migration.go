@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/rig/guest"
@@ -106,20 +105,8 @@ func (c *Cluster) StartSector(name string, s guest.Sector, host string) {
 	Until(c.T, name+" boots", func() bool { said := c.Serial(name); return said != "" && strings.Contains(said, first) })
 }
 
-// KillMachinesOf kills a VM's QEMU processes, which would outlive the cluster.
-func (c *Cluster) KillMachinesOf(name string) {
-	files, _ := filepath.Glob(filepath.Join(c.Dir, "host-*", "vm", name, "qemu.pid")) // the pattern is well-formed
-	for _, file := range files {
-		var pid int
-		text, _ := os.ReadFile(file) // it may have exited
-		if _, err := fmt.Sscan(string(text), &pid); err != nil {
-			continue
-		}
-		if args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); bytes.Contains(args, []byte(c.Dir)) {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // likewise
-		}
-	}
-}
+// KillMachinesOf kills a VM's QEMU processes.
+func (c *Cluster) KillMachinesOf(name string) { c.Must(c.rig.KillGuests(name)) }
 
 // Serial returns the console log of a VM, once it has settled.
 func (c *Cluster) Serial(name string) string {

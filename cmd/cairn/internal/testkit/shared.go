@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/cluster"
 )
 
 // pool holds the shared clusters of this test binary. There are at most as many as tests run at once.
@@ -17,12 +17,7 @@ var pool struct {
 	flags []string // of `cairn up`; nil unless Main runs
 
 	mu   sync.Mutex // guards idle
-	idle []sharedCluster
-}
-
-type sharedCluster struct {
-	dir string
-	up  *machines.Process // nil if it could not be started
+	idle []*cluster.Cluster
 }
 
 // Main runs the tests of a package that uses Shared. Call it from TestMain, with the flags of
@@ -31,7 +26,7 @@ func Main(m *testing.M, flags ...string) {
 	pool.flags = append([]string{}, flags...)
 	status := m.Run()
 	for _, s := range pool.idle {
-		if err := s.discard(); err != nil {
+		if err := discard(s); err != nil {
 			fmt.Fprintln(os.Stderr, "cannot remove a shared cluster:", err)
 			status = 1
 		}
@@ -52,46 +47,48 @@ func Shared(t *testing.T) *Cluster {
 		t.Fatal("the package's TestMain must call testkit.Main")
 	}
 	c := At(t, Dir(t)) // for the test's own files
-	s, err := takeShared()
-	c.Must(err)
-	c.Dir, c.up = s.dir, s.up
-	t.Cleanup(c.giveBack)
-	if c.up == nil {
-		c.startUp(pool.flags)
+	if idle := takeShared(); idle != nil {
+		c.Dir, c.rig = idle.Dir(), idle
+		t.Cleanup(c.giveBack)
+		return c
 	}
+	parent, err := os.MkdirTemp("", "cairn-")
+	c.Must(err)
+	c.Dir = filepath.Join(parent, "c")
+	c.rig = at(t, c.Dir, pool.flags).rig
+	t.Cleanup(c.giveBack)
+	c.Must(c.rig.Up(t.Context()))
 	return c
 }
 
-func takeShared() (s sharedCluster, err error) {
+// takeShared returns an idle cluster, or nil.
+func takeShared() (idle *cluster.Cluster) {
 	pool.mu.Lock()
 	defer pool.mu.Unlock()
 	if len(pool.idle) > 0 {
-		s, pool.idle = pool.idle[0], pool.idle[1:]
-		return s, nil
+		idle, pool.idle = pool.idle[0], pool.idle[1:]
 	}
-	parent, err := os.MkdirTemp("", "cairn-")
-	return sharedCluster{dir: filepath.Join(parent, "c")}, err
+	return idle
 }
 
 func (c *Cluster) giveBack() {
-	s := sharedCluster{c.Dir, c.up}
 	if !c.T.Failed() {
 		if err := removeObjects(c.Dir); err != nil {
 			c.T.Error(err)
 		}
 	}
 	if c.printLogsIfFailed(); c.T.Failed() {
-		c.Must(s.discard())
+		c.Must(discard(c.rig))
 		return
 	}
 	pool.mu.Lock()
 	defer pool.mu.Unlock()
-	pool.idle = append(pool.idle, s)
+	pool.idle = append(pool.idle, c.rig)
 }
 
-func (s sharedCluster) discard() (err error) {
-	if s.up != nil {
-		err = s.up.Stop(30 * time.Second)
+func discard(c *cluster.Cluster) (err error) {
+	if up := c.Daemon("up"); up != nil {
+		err = up.Process().Stop(30 * time.Second)
 	}
-	return errors.Join(err, os.RemoveAll(filepath.Dir(s.dir)))
+	return errors.Join(err, c.Abort(), os.RemoveAll(filepath.Dir(c.Dir())))
 }
