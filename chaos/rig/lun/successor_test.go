@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -18,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/mount"
@@ -28,38 +27,28 @@ import (
 
 // supervised is a cluster of one host, which `cairn up` restarts.
 type supervised struct {
-	t            *testing.T
-	program, dir string
+	*cluster.Cluster
+	t *testing.T
 }
 
 func startSupervised(t *testing.T) *supervised {
-	c := &supervised{t, testenv.Binary(t), filepath.Join(t.TempDir(), "c")}
+	cfg := cluster.Config{Bin: testenv.Binary(t), Dir: filepath.Join(t.TempDir(), "c"), Hosts: 1, Metas: 1, Args: []string{"--store-size", "1G"}, UpTimeout: 2 * time.Minute}
 	mountMemory(t, mount.StageDir)
-	cmd := exec.Command(c.program, "up", "--dir", c.dir, "--processes", "--hosts", "1", "--meta-nodes", "1", "--store-size", "1G")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	up, err := machines.StartDaemon(cmd, c.dir+".out", nil)
+	c, err := cluster.Start(t.Context(), cfg)
 	must(t, err)
 	t.Cleanup(func() {
-		must(t, cmd.Process.Signal(syscall.SIGINT))
-		if err := up.Wait(); err != nil || t.Failed() {
-			log, readErr := os.ReadFile(filepath.Join(c.dir, "log", "host-1.log"))
-			t.Errorf("the cluster has ended: %v\n%s", errors.Join(err, readErr), log)
+		if err := c.Close(); err != nil || t.Failed() {
+			t.Errorf("the cluster has ended: %v\n%s", err, c.Tail())
 		}
 	})
-	must(t, up.WaitReady(t.Context(), 2*time.Minute))
-	return c
+	return &supervised{c, t}
 }
 
 func (c *supervised) run(args ...string) string {
 	c.t.Helper()
-	var said bytes.Buffer
-	cmd := exec.Command(c.program, append(args, "--dir", c.dir)...)
-	cmd.Stderr = &said
-	out, err := cmd.Output()
-	if err != nil {
-		c.t.Fatalf("cairn %v: %v: %s", args, err, &said)
-	}
-	return strings.TrimSpace(string(out))
+	out, err := c.CairnWithin(c.t.Context(), 2*time.Minute, args...)
+	must(c.t, err)
+	return strings.TrimSpace(out)
 }
 
 type listedStore struct{ ID, State string }
@@ -131,7 +120,7 @@ func killHostOnHungDrive(t *testing.T, d *drive) {
 	stuckURI, stuck := c.volume("stuck")
 	c.run("store", "resume", healthy)
 	goodURI, good := c.volume("good")
-	pidFile, err := os.ReadFile(filepath.Join(c.dir, "run", "host-1.pid"))
+	pidFile, err := os.ReadFile(filepath.Join(c.Dir(), "run", "host-1.pid"))
 	pid, parseErr := strconv.Atoi(strings.TrimSpace(string(pidFile)))
 	must(t, err, parseErr)
 
@@ -144,7 +133,7 @@ func killHostOnHungDrive(t *testing.T, d *drive) {
 	}()
 	d.awaitRequest()
 	await(t, "`cairn why` to report the commit", func() bool {
-		out, err := exec.Command(c.program, "why", "stuck", "--dir", c.dir).CombinedOutput()
+		out, err := c.Command(t.Context(), "why", "stuck").CombinedOutput()
 		return err == nil && bytes.Contains(out, []byte("The oldest unfinished request has waited"))
 	})
 	_, err = good.WriteAt(content(1), 4096)
