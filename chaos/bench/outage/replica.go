@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os/exec"
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/linux"
 )
 
@@ -61,18 +61,9 @@ func cut(ctx context.Context, addr string) (err error) {
 	}
 	rules := fmt.Sprintf(`table inet cairn_outage { chain cut { type filter hook input priority 0;
 		tcp dport %s drop; tcp sport %s drop; }; }`, port, port)
-	if err := nft(rules); err != nil {
+	if err := machines.Nft(rules); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, nft("delete table inet cairn_outage")) }()
+	defer func() { err = errors.Join(err, machines.Nft("delete table inet cairn_outage")) }()
 	return linux.Sleep(ctx, silentFor)
-}
-
-func nft(rules string) error {
-	cmd := exec.Command("nft", "-f", "-")
-	cmd.Stdin = strings.NewReader(rules)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("nft rejected %q: %w: %s", rules, err, out)
-	}
-	return nil
 }

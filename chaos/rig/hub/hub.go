@@ -23,6 +23,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -76,7 +77,7 @@ type Hub struct {
 
 // Available returns why this machine cannot have a hub, or the machines that it connects.
 func Available() error {
-	for _, program := range []string{nft(), "nsenter", "unshare"} {
+	for _, program := range []string{machines.NftProgram(), "nsenter", "unshare"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return status.Errorf(status.Unsupported, "faults of networks, disks and power need the program %s: install it", program)
 		}
@@ -211,20 +212,10 @@ table ip hub {
  }
 }
 `, own, strings.Join(owners, ", "), card, n.addr, card)
-	cmd := exec.Command(nft(), "-f", "-")
-	cmd.Stdin = strings.NewReader(rules)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("cannot set up the network of %s: nft: %w: %s", n.Name, err, strings.TrimSpace(string(out)))
+	if err := machines.Nft(rules); err != nil {
+		return fmt.Errorf("cannot set up the network of %s: %w", n.Name, err)
 	}
 	return nil
-}
-
-// nft returns that program. An ordinary user's path lacks its directory.
-func nft() string {
-	if path, err := exec.LookPath("/usr/sbin/nft"); err == nil {
-		return path
-	}
-	return "nft"
 }
 
 // Namespace returns the path of a node's network namespace for nsenter(1) and setns(2). It is valid

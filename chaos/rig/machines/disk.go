@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"strings"
 )
 
 // DiskSpec describes a data disk.
@@ -44,12 +42,12 @@ func AttachLoop(file string) (*Disk, error) {
 		return nil, err
 	}
 	d := &Disk{SizeBytes: info.Size(), Loop: true, Backing: file}
-	if d.Path, err = run("losetup", "--find", "--show", file); err != nil {
+	if d.Path, err = Run(context.Background(), "losetup", "--find", "--show", file); err != nil {
 		return nil, err
 	}
 	// Detaching an open device takes effect at its last close, so a killed test leaks no device.
 	d.device, err = os.Open(d.Path)
-	if _, detachErr := run("losetup", "--detach", d.Path); err != nil || detachErr != nil {
+	if _, detachErr := Run(context.Background(), "losetup", "--detach", d.Path); err != nil || detachErr != nil {
 		return nil, errors.Join(err, detachErr, d.Close())
 	}
 	return d, nil
@@ -70,24 +68,4 @@ func (d *Disk) Close() error {
 		return nil
 	}
 	return device.Close()
-}
-
-// CopyTree copies a file or a directory, and preserves its holes.
-func CopyTree(ctx context.Context, from, to string) error {
-	if out, err := exec.CommandContext(ctx, "cp", "--archive", "--sparse=always", from, to).CombinedOutput(); err != nil {
-		return fmt.Errorf("cp %s %s: %w: %s", from, to, err, out)
-	}
-	return nil
-}
-
-// run runs a program and returns its trimmed standard output.
-func run(program string, args ...string) (string, error) {
-	var stderr strings.Builder
-	cmd := exec.Command(program, args...)
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("%v: %w: %s", cmd, err, strings.TrimSpace(stderr.String()))
-	}
-	return strings.TrimSpace(string(out)), nil
 }

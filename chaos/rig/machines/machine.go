@@ -6,6 +6,7 @@
 package machines
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -61,7 +62,7 @@ func (m *Machine) mountSystemDisk(sizeBytes int64) error {
 		return err
 	}
 	// No blocks are reserved for root, so the disk is full for all daemons at once.
-	if _, err = run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", d.Path); err == nil {
+	if _, err = Run(context.Background(), "mkfs.ext4", "-q", "-b", "4096", "-m", "0", d.Path); err == nil {
 		err = syscall.Mount(d.Path, m.StateDir(), "ext4", 0, "")
 	}
 	if err != nil {

@@ -14,10 +14,8 @@ import (
 	"maps"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -328,12 +326,8 @@ func (l *Lab) nft(spine int, rules string) error {
 }
 
 func (n *node) nft(rules string) error {
-	return n.thread.Do(func() error {
-		cmd := exec.Command("/usr/sbin/nft", "-f", "-")
-		cmd.Stdin = strings.NewReader(rules)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("nft on %s: %s: %w", n.name, strings.TrimSpace(string(out)), err)
-		}
-		return nil
-	})
+	if err := n.thread.Do(func() error { return machines.Nft(rules) }); err != nil {
+		return fmt.Errorf("on %s: %w", n.name, err)
+	}
+	return nil
 }

@@ -28,7 +28,7 @@ type Server struct {
 	*Proxy
 	Region, AccessKey, SecretKey string
 
-	stop func()
+	process *machines.Process
 }
 
 // StartMinIO runs program with its files in dir. The caller must close the server.
@@ -47,28 +47,17 @@ func StartMinIO(ctx context.Context, program, dir string) (*Server, error) {
 	cmd := exec.Command(program, "server", "--quiet", "--address", addr, filepath.Join(dir, "objects"))
 	cmd.Env = []string{"HOME=" + dir, "MINIO_ROOT_USER=" + s.AccessKey, "MINIO_ROOT_PASSWORD=" + s.SecretKey, "MINIO_BROWSER=off", "MINIO_UPDATE=off"}
 	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &said, &said, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
+	if s.process, err = machines.StartProcess(cmd); err != nil {
 		return nil, fmt.Errorf("cannot start MinIO: %w; install it, for example as minio-server from conda-forge", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
-	ended := make(chan struct{})
-	go func() {
-		_ = cmd.Wait() // it is killed
-		cancel()
-		close(ended)
-	}()
-	s.stop = func() {
-		_ = cmd.Process.Kill() // it may have ended
-		<-ended
-	}
-	err = machines.Wait{Every: 20 * time.Millisecond, Timeout: machines.Forever}.Retry(ctx, func() error { return c.MakeBucket(ctx, Bucket, minio.MakeBucketOptions{}) })
+	err = machines.Wait{Every: 20 * time.Millisecond, While: s.process}.Retry(ctx, func() error { return c.MakeBucket(ctx, Bucket, minio.MakeBucketOptions{}) })
 	if err == nil {
 		s.Proxy, err = StartProxy("http://" + addr)
 	}
 	if err != nil {
-		s.stop()
-		return nil, fmt.Errorf("MinIO has not started: %w: %s", err, said.Bytes())
+		return nil, fmt.Errorf("MinIO has not started: %w: %s", errors.Join(err, s.process.Kill()), &said)
 	}
 	return s, nil
 }
@@ -80,7 +69,4 @@ func (s *Server) Env() []string {
 }
 
 // Close ends the proxy and the server.
-func (s *Server) Close() error {
-	defer s.stop()
-	return s.Proxy.Close()
-}
+func (s *Server) Close() error { return errors.Join(s.Proxy.Close(), s.process.Kill()) }

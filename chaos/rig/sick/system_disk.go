@@ -59,7 +59,7 @@ func MountSystemDisk(ctx context.Context, dir, scratch string, sizeBytes int64) 
 		return nil, err
 	}
 	// No blocks are reserved for root, so the disk is full for every user at once.
-	if err := run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-J", "size=8", "-E", "lazy_itable_init=0", filepath.Join(scratch, "image"), fmt.Sprint(sizeBytes/1024, "k")); err != nil {
+	if _, err := machines.Run(ctx, "mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-J", "size=8", "-E", "lazy_itable_init=0", filepath.Join(scratch, "image"), fmt.Sprint(sizeBytes/1024, "k")); err != nil {
 		return nil, err
 	}
 	if s.drive, err = newDrive(ctx, scratch, sizeBytes/blockBytes*blockBytes); err != nil {
@@ -70,20 +70,14 @@ func MountSystemDisk(ctx context.Context, dir, scratch string, sizeBytes int64) 
 		err = s.mount()
 	}
 	if err == nil { // without the sync, MakeReadOnly would lose files that the daemon had made durable
-		err = errors.Join(os.Remove(filepath.Join(dir, "lost+found")), run("cp", "--archive", "--sparse=always", old+"/.", dir),
-			run("sync", "--file-system", dir), os.RemoveAll(old))
+		err = errors.Join(os.Remove(filepath.Join(dir, "lost+found")), machines.CopyTree(context.WithoutCancel(ctx), old+"/.", dir))
+		_, syncErr := machines.Run(ctx, "sync", "--file-system", dir)
+		err = errors.Join(err, syncErr, os.RemoveAll(old))
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
-}
-
-func run(program string, args ...string) error {
-	if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", program, err, out)
-	}
-	return nil
 }
 
 func (s *SystemDisk) mount() error {

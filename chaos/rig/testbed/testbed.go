@@ -10,13 +10,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chaos/rig/cell"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -92,9 +92,8 @@ func (b *Bed) mount(source, dir, kind, options string) error {
 
 // mountExt4 formats an empty device, and leaves the kernel nothing to initialize during a measurement.
 func (b *Bed) mountExt4(ctx context.Context, device *os.File, dir string) error {
-	mkfs := exec.CommandContext(ctx, "mkfs.ext4", "-q", "-b", "4096", "-N", "16384", "-E", "nodiscard,lazy_itable_init,lazy_journal_init", device.Name())
-	if out, err := mkfs.CombinedOutput(); err != nil {
-		return fmt.Errorf("mkfs.ext4: %w: %s", err, out)
+	if _, err := machines.Run(ctx, "mkfs.ext4", "-q", "-b", "4096", "-N", "16384", "-E", "nodiscard,lazy_itable_init,lazy_journal_init", device.Name()); err != nil {
+		return err
 	}
 	return b.mount(device.Name(), dir, "ext4", "noinit_itable")
 }
