@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
@@ -72,18 +73,20 @@ func read(dev check.Device, n int64) error {
 func reread(dev check.Device, _ int64) error { return read(dev, 0) }
 
 // writeContent writes and flushes the first n bytes from guestBase.
-func writeContent(ctx context.Context, uri string, n int64) (err error) {
-	dev, err := check.NBD(uri, nil)(ctx)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, dev.Close()) }()
-	for off := int64(0); off < n; off += pieceBytes {
-		if _, err := dev.WriteAt(content(off, pieceBytes), guestBase+off); err != nil {
-			return err
+func writeContent(ctx context.Context, uri string, n int64) error {
+	return writeEvery(ctx, uri, n, pieceBytes, pieceBytes)
+}
+
+// writeEvery writes size bytes at each multiple of stride in the first n bytes from guestBase, and flushes.
+func writeEvery(ctx context.Context, uri string, n, stride, size int64) error {
+	return connected(ctx, uri, func(dev check.Device) error {
+		for off := int64(0); off < n; off += stride {
+			if _, err := dev.WriteAt(content(off, size), guestBase+off); err != nil {
+				return err
+			}
 		}
-	}
-	return dev.Flush()
+		return dev.Flush()
+	})
 }
 
 // A client sends one request at a time on its own connection, with a pause after each.
@@ -96,31 +99,27 @@ type client struct {
 func (l *lab) run(ctx context.Context, uri string, c client, length time.Duration) (n int64, longest time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, length+settleMaxFor)
 	defer cancel()
-	dev, err := check.NBD(uri, nil)(ctx)
-	if err != nil {
-		return 0, 0, err
-	}
-	finish := closeWith(ctx, dev.Close)
-	for end := time.Now().Add(length); err == nil && time.Now().Before(end); n++ {
-		began := time.Now()
-		err = c.do(dev, n)
-		if longest = max(longest, time.Since(began)); err == nil && c.pause > 0 {
-			err = linux.Sleep(ctx, c.pause)
+	err = connected(ctx, uri, func(dev check.Device) (err error) {
+		for end := time.Now().Add(length); err == nil && time.Now().Before(end); n++ {
+			began := time.Now()
+			err = c.do(dev, n)
+			if longest = max(longest, time.Since(began)); err == nil && c.pause > 0 {
+				err = linux.Sleep(ctx, c.pause)
+			}
 		}
-	}
+		return err
+	})
 	l.requests.Add(n)
-	return n, longest, errors.Join(err, finish())
+	return n, longest, err
 }
 
-// closeWith closes a device when ctx ends, which fails a request that hangs. finish closes it unless that
-// has happened, and returns the error of either close.
-func closeWith(ctx context.Context, closeDevice func() error) (finish func() error) {
-	closed := make(chan error, 1)
-	keep := context.AfterFunc(ctx, func() { closed <- closeDevice() })
-	return func() error {
-		if keep() {
-			return closeDevice()
-		}
-		return <-closed
+// connected calls use with a new connection. The end of ctx closes that, which fails a request that hangs.
+func connected(ctx context.Context, uri string, use func(check.Device) error) error {
+	dev, err := check.NBD(uri, nil)(ctx)
+	if err != nil {
+		return err
 	}
+	closeOnce := sync.OnceValue(dev.Close)
+	defer context.AfterFunc(ctx, func() { _ = closeOnce() })() // the call below returns its error
+	return errors.Join(use(dev), closeOnce())
 }

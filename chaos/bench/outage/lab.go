@@ -92,12 +92,10 @@ func (l *lab) volume(ctx context.Context, name string, replicas int, cfg check.C
 // touch writes a block before the area: a volume has no replicas before it has
 // a chunk.
 func touch(ctx context.Context, uri string) error {
-	dev, err := check.NBD(uri, nil)(ctx)
-	if err != nil {
+	return connected(ctx, uri, func(dev check.Device) error {
+		_, err := dev.WriteAt(make([]byte, check.BlockBytes), areaBase-check.BlockBytes)
 		return err
-	}
-	_, err = dev.WriteAt(make([]byte, check.BlockBytes), areaBase-check.BlockBytes)
-	return errors.Join(err, dev.Close())
+	})
 }
 
 // steady returns the load for measuring stalls. It is heavy enough to see a stall, and light enough

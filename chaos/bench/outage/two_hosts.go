@@ -49,7 +49,7 @@ func (l *lab) loseTwo(ctx context.Context, name string) (time.Duration, error) {
 	if err := errors.Join(l.Hold(victims[0]), l.Hold(victims[1]), l.Kill(victims[0]), l.Kill(victims[1])); err != nil {
 		return 0, err
 	}
-	if err := commitEverywhere(ctx, uri, 1<<30); err != nil {
+	if err := writeEvery(ctx, uri, 1<<30, 32<<20, check.BlockBytes); err != nil { // a block in each chunk
 		return 0, err
 	}
 	waited := time.Since(began)
@@ -67,20 +67,4 @@ func (l *lab) onHosts(ctx context.Context, verb string, hosts []string) error {
 		}
 	}
 	return nil
-}
-
-// commitEverywhere rewrites a block in each chunk of n bytes from writeContent, and flushes.
-func commitEverywhere(ctx context.Context, uri string, n int64) (err error) {
-	dev, err := check.NBD(uri, nil)(ctx)
-	if err != nil {
-		return err
-	}
-	finish := closeWith(ctx, dev.Close)
-	defer func() { err = errors.Join(err, finish()) }()
-	for off := int64(0); off < n; off += 32 << 20 {
-		if _, err := dev.WriteAt(content(off, check.BlockBytes), guestBase+off); err != nil {
-			return err
-		}
-	}
-	return dev.Flush()
 }
