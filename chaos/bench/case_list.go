@@ -9,7 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -225,7 +226,7 @@ func (r *caseRun) light(ctx context.Context) (contrast, error) {
 
 // kill spares the victim's metadata node.
 func (r *caseRun) kill(ctx context.Context) (x contrast, err error) {
-	victim := r.hosts[replicas-1]
+	victim := r.Daemons(fault.KindHost)[replicas-1]
 	longest := func(dev *nbdclient.Client, ms *float64) (err error) {
 		for i := 0; i < writesNearKill && err == nil; i++ {
 			began := time.Now()
@@ -240,7 +241,7 @@ func (r *caseRun) kill(ctx context.Context) (x contrast, err error) {
 	if err := errors.Join(err, victim.Stop(syscall.SIGKILL)); err != nil {
 		return x, err
 	}
-	if err := machines.Start(ctx, victim); err != nil {
+	if err := (cluster.Daemons{victim}).Start(ctx); err != nil {
 		return x, err
 	}
 	return x, r.awaitVolumes(ctx, 0)

@@ -67,7 +67,7 @@ func (d *deployment) metrics(ctx context.Context) (map[string]float64, error) {
 		}
 	}
 	if sums["store_capacity_bytes"] == 0 {
-		return nil, fmt.Errorf("the host's metrics show no open store (%s)\n%s", reply.Status, machines.Logs(d.hosts[0]))
+		return nil, fmt.Errorf("the host's metrics show no open store (%s)\n%s", reply.Status, d.Tail())
 	}
 	return sums, nil
 }

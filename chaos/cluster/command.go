@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // commandMaxWait is the default timeout of a command.
@@ -35,23 +35,21 @@ func (e *CommandError) Error() string {
 // commands work. command is the prefix that runs cairn, for example "ssh", "10.0.0.1", "cairn". Dir
 // returns dir.
 func Reach(dir string, command []string) *Cluster {
-	return &Cluster{cfg: Config{Dir: dir}, command: command}
+	return &Cluster{cfg: Config{Dir: dir, Command: command}}
 }
 
 // ReachVia is like Reach, but Cairn and the methods built on it start their commands through via,
 // for example in another network namespace.
 func ReachVia(via Starter, dir string, command []string) *Cluster {
-	c := Reach(dir, command)
-	c.via = via
-	return c
+	return &Cluster{cfg: Config{Dir: dir, Command: command, Via: via}}
 }
 
 // Command returns a cairn command for this cluster, for callers that need to control its streams
 // or read its resource usage.
 func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 	line := slices.Concat([]string{c.cfg.Bin}, args, []string{"--dir", c.cfg.Dir})
-	if c.command != nil {
-		line = slices.Concat(c.command, args)
+	if c.cfg.Command != nil {
+		line = slices.Concat(c.cfg.Command, args)
 	}
 	return exec.CommandContext(ctx, line[0], line[1:]...)
 }
@@ -69,8 +67,8 @@ func (c *Cluster) CairnWithin(ctx context.Context, most time.Duration, args ...s
 	cmd := c.Command(ctx, args...)
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	start := cmd.Start
-	if c.via != nil {
-		start = func() error { return c.via(cmd.Start) }
+	if c.cfg.Via != nil {
+		start = func() error { return c.cfg.Via(cmd.Start) }
 	}
 	err := start()
 	if err == nil {
@@ -217,16 +215,12 @@ func (c *Cluster) ShowVM(ctx context.Context, name string) (vm VM, err error) {
 // Poll calls ok at the given interval until it returns true or an error, ctx ends, or the time most
 // has passed. what describes the condition, for the timeout error.
 func Poll(ctx context.Context, every, most time.Duration, what string, ok func() (bool, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, most)
-	defer cancel()
-	for {
+	return machines.Wait{Every: max(every, 1), Timeout: max(most, 1)}.Until(ctx, what, func() error {
 		if done, err := ok(); done || err != nil {
-			return err
+			return machines.Final(err)
 		}
-		if err := linux.Sleep(ctx, every); err != nil {
-			return fmt.Errorf("timed out waiting until %s (%w)", what, err)
-		}
-	}
+		return errors.New("not yet")
+	})
 }
 
 // askEvery is the polling interval of Await.
@@ -235,7 +229,8 @@ const askEvery = 200 * time.Millisecond
 // Await polls ok until it returns true, and retries after errors. If ctx ends first, the error
 // includes the last state that ok reported.
 func (c *Cluster) Await(ctx context.Context, what string, ok func(context.Context) (bool, string, error)) error {
-	for saw := ""; ; {
+	saw := ""
+	return machines.Wait{Every: askEvery, Timeout: machines.Forever}.Until(ctx, what, func() error {
 		done, now, err := ok(ctx)
 		switch {
 		case err == nil && done:
@@ -245,12 +240,8 @@ func (c *Cluster) Await(ctx context.Context, what string, ok func(context.Contex
 		case ctx.Err() == nil: // a cancelled poll is less informative than the one before it
 			saw = err.Error()
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("timed out waiting until %s (%w); last: %s", what, ctx.Err(), saw)
-		case <-time.After(askEvery):
-		}
-	}
+		return errors.New(saw)
+	})
 }
 
 // InSync reports whether every host is up and every member of the volume is in sync, according to

@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -18,6 +18,7 @@ import (
 type Store struct {
 	ID      string `json:"id"`
 	Host    string `json:"host"`
+	Path    string `json:"path"`
 	State   string `json:"state"`
 	Retired bool   `json:"retired"`
 }
@@ -28,6 +29,14 @@ func (c *Cluster) Stores(ctx context.Context, host string) (out []Store, err err
 		return nil, err
 	}
 	return slices.DeleteFunc(out, func(s Store) bool { return host != "" && s.Host != host }), nil
+}
+
+// WaitStores waits until the cluster has n stores, and all of them are ok.
+func (c *Cluster) WaitStores(ctx context.Context, n int) error {
+	return c.Await(ctx, "all stores are ok", func(ctx context.Context) (bool, string, error) {
+		stores, err := c.Stores(ctx, "")
+		return len(stores) == n && !slices.ContainsFunc(stores, func(s Store) bool { return s.State != "ok" }), fmt.Sprintf("%+v", stores), err
+	})
 }
 
 // StoreFiles lists the files of a host's stores.
@@ -140,7 +149,7 @@ func (c *Cluster) rollback(host string, machine bool) (undo func() error, err er
 			if target, linkErr := os.Readlink(f); linkErr == nil { // a store that is kept off the system disk
 				saved[i] = target
 			}
-			err = errors.Join(err, copySparse(saved[i], saved[i]+".old"))
+			err = errors.Join(err, machines.CopyTree(context.Background(), saved[i], saved[i]+".old"))
 		}
 		return err
 	})
@@ -152,11 +161,4 @@ func (c *Cluster) rollback(host string, machine bool) (undo func() error, err er
 			return err
 		})
 	}, err
-}
-
-func copySparse(from, to string) error {
-	if out, err := exec.Command("cp", "--archive", "--sparse=always", from, to).CombinedOutput(); err != nil {
-		return fmt.Errorf("cp %s %s: %w: %s", from, to, err, out)
-	}
-	return nil
 }

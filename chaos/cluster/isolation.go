@@ -11,14 +11,13 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/cell"
 	"github.com/cairnstore/cairn/chaos/rig/hub"
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -37,11 +36,9 @@ func Isolate(ctx context.Context) error {
 
 // upIsolated is Up for a cluster whose nodes are connected by a hub.
 func (c *Cluster) upIsolated(ctx context.Context) (err error) {
-	if err := os.MkdirAll(c.run(), 0o700); err != nil {
-		return fmt.Errorf("cannot create the cluster's directory: %w", err)
+	if err := c.followDiskRules(); err != nil {
+		return err
 	}
-	c.disks.File = filepath.Join(c.run(), "disks")
-	c.cfg.Env = append(slices.Clip(c.cfg.Env), c.disks.Env())
 	if c.hub, err = hub.New(append(c.cfg.nodeNames(), hub.Self), c.cfg.Seed); err != nil {
 		return err
 	}
@@ -79,7 +76,7 @@ while [ ! -e "$run/wired" ]; do sleep 0.02; done
 if [ -e "$run/$name.build" ]; then shift; set -- "$(cat "$run/$name.build")" "$@"; fi
 clock=
 if [ -e "$run/$name.clock" ]; then s=$(cat "$run/$name.clock"); clock="--time --monotonic $s --boottime $s"; fi
-exec nsenter --net="$net" unshare --mount $clock sh -c 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"' "$run/$name.boot" "$@"
+exec nsenter --net="$net" unshare --mount $clock sh -c '` + bindBootID + `' "$run/$name.boot" "$@"
 `
 
 // isolateNodes writes the wrapper scripts and boot IDs that make each node appear to run on its
@@ -95,38 +92,25 @@ func (c *Cluster) isolateNodes() error {
 		for _, process := range []string{name, name + "-guard"} { // metadata nodes have no guard; the extra file is harmless
 			errs = append(errs, os.WriteFile(filepath.Join(run, process+".via"), []byte(text), 0o700))
 		}
-		errs = append(errs, newBoot(run, name))
+		errs = append(errs, c.newBoot(name))
 	}
 	return errors.Join(errs...)
 }
 
-// newBoot gives a node a new boot ID from its next start on.
-func newBoot(run, name string) error {
-	id, err := os.ReadFile("/proc/sys/kernel/random/uuid")
+// wire waits until the cluster has chosen its ports, and routes each port to its node.
+func (c *Cluster) wire(ctx context.Context) error {
+	var ports map[string][]string
+	err := Poll(ctx, 10*time.Millisecond, machines.Forever, "the nodes have ports", func() (ok bool, err error) {
+		ports, ok, err = portsOf(filepath.Join(c.Dir(), "cluster.json"))
+		return ok, err
+	})
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(run, name+".boot"), id, 0o600)
-}
-
-// wire waits until the cluster has chosen its ports, and routes each port to its node.
-func (c *Cluster) wire(ctx context.Context) error {
-	dir := c.Dir()
-	for {
-		ports, ok, err := portsOf(filepath.Join(dir, "cluster.json"))
-		if err != nil {
-			return err
-		}
-		if ok {
-			if err := c.hub.Join(ports); err != nil {
-				return err
-			}
-			return os.WriteFile(filepath.Join(dir, "run", "wired"), nil, 0o600)
-		}
-		if err := linux.Sleep(ctx, 10*time.Millisecond); err != nil {
-			return err
-		}
+	if err := c.hub.Join(ports); err != nil {
+		return err
 	}
+	return os.WriteFile(filepath.Join(c.run(), "wired"), nil, 0o600)
 }
 
 // lendKeys lets this process's commands use the daemons' credentials, as they can on a single

@@ -147,8 +147,10 @@ func (p *Process) Stop(most time.Duration) error {
 	if err := p.Signal(syscall.SIGTERM); err != nil {
 		return err
 	}
-	if p.exitsWithin(most) {
+	select {
+	case <-p.exited:
 		return nil
+	case <-time.After(most):
 	}
 	if err := p.Kill(); err != nil {
 		return err
@@ -156,11 +158,11 @@ func (p *Process) Stop(most time.Duration) error {
 	return status.Errorf(status.Timeout, "process %d (%s) did not stop within %v of SIGTERM", p.Pid(), p.cmd.Path, most)
 }
 
-func (p *Process) exitsWithin(timeout time.Duration) bool {
+func (p *Process) hasExited() bool {
 	select {
 	case <-p.exited:
 		return true
-	case <-time.After(timeout):
+	default:
 		return false
 	}
 }

@@ -14,16 +14,15 @@ import (
 	"maps"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/netplane"
@@ -233,15 +232,14 @@ func (n *node) routesOf(protocol int) (out []netlink.Route, err error) {
 // both families, and returns how long that took.
 func (l *Lab) Converged(ctx context.Context) (time.Duration, error) {
 	start := time.Now()
-	for {
+	err := machines.Wait{Every: 20 * time.Millisecond, Timeout: machines.Forever}.Retry(ctx, func() error {
 		missing, err := l.missing()
 		if err != nil || missing == "" {
-			return time.Since(start), err
+			return machines.Final(err)
 		}
-		if linux.Sleep(ctx, 20*time.Millisecond) != nil {
-			return 0, status.Errorf(status.Timeout, "the fabric has not converged: %s", missing)
-		}
-	}
+		return status.Errorf(status.Timeout, "the fabric has not converged: %s", missing)
+	})
+	return time.Since(start), err
 }
 
 func (l *Lab) missing() (string, error) {
@@ -328,12 +326,8 @@ func (l *Lab) nft(spine int, rules string) error {
 }
 
 func (n *node) nft(rules string) error {
-	return n.thread.Do(func() error {
-		cmd := exec.Command("/usr/sbin/nft", "-f", "-")
-		cmd.Stdin = strings.NewReader(rules)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("nft on %s: %s: %w", n.name, strings.TrimSpace(string(out)), err)
-		}
-		return nil
-	})
+	if err := n.thread.Do(func() error { return machines.Nft(rules) }); err != nil {
+		return fmt.Errorf("on %s: %w", n.name, err)
+	}
+	return nil
 }
