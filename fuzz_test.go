@@ -26,6 +26,7 @@ var fuzzed = map[string]string{
 
 	"chaos/fault FuzzParse":           "fault scripts",
 	"chaos/storm/scenario FuzzParse":  "chaos scenarios",
+	"chunk/backup FuzzAWSFile":        "AWS config and credentials files",
 	"chunk/backup FuzzPackedChunk":    "the references and lists of packed backups",
 	"chunk/backup FuzzObject":         "stored pieces and lists, and the names of indexes",
 	"chunk/backup FuzzRecord":         "repository records and recovery phrases",
