@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/BurntSushi/toml"
+
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/status"
@@ -30,7 +32,7 @@ const (
 // A Daemon is `cairn KIND run --config FILE`. Cluster.Add fills in the defaults in parentheses. Changes to
 // the fields take effect at the next start. Start and Stop must not run concurrently with each other.
 type Daemon struct {
-	Name    string   // such as "host-1"; that host's fencing agent is "host-1-guard"
+	Name    string   // such as "host-1"; that host's fencing agent is "host-1-guard". With Config.SickDisks, it must be the host's configured name.
 	Program string   // the cairn binary (Config.Bin)
 	Kind    string   // "meta", "host" or "guard" (the first word of Name)
 	Config  string   // the configuration file, as the daemon sees it (NAME.toml in the cluster's directory)
@@ -43,6 +45,7 @@ type Daemon struct {
 
 	upArgs  []string // not nil: it is `cairn up` with these arguments
 	moreEnv []string
+	sick    bool                    // it is a host that follows the cluster's disk rules
 	run     string                  // the directory of its pid file and boot ID; "" if it has none
 	process atomic.Pointer[Process] // nil before Start and after Stop
 }
@@ -52,7 +55,7 @@ func (d *Daemon) Start() error {
 	if d.Running() {
 		return fmt.Errorf("%s is already running", d.Name)
 	}
-	if err := os.MkdirAll(filepath.Dir(d.Log), 0o700); err != nil {
+	if err := errors.Join(d.checkName(), os.MkdirAll(filepath.Dir(d.Log), 0o700)); err != nil {
 		return err
 	}
 	p, err := StartDaemon(d.command(), d.Log, d.Via)
@@ -63,6 +66,19 @@ func (d *Daemon) Start() error {
 		return nil
 	}
 	return errors.Join(os.MkdirAll(d.run, 0o700), os.WriteFile(d.file("pid"), fmt.Append(nil, p.Pid()), 0o600))
+}
+
+// checkName refuses a host that the faults of its disks would silently miss, because they find it by its name.
+func (d *Daemon) checkName() error {
+	if !d.sick {
+		return nil
+	}
+	configured := struct{ Name string }{d.Name}
+	_, _ = toml.DecodeFile(d.Config, &configured) // the daemon reports a bad file, and may see it in another namespace
+	if configured.Name != d.Name || !isOf(d.Name, d.Kind) {
+		return status.Errorf(status.Invalid, "faults of disks would miss %s, which %s calls %s: use one name of the form host-N for both", d.Name, d.Config, configured.Name)
+	}
+	return nil
 }
 
 func (d *Daemon) command() *exec.Cmd {

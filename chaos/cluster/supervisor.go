@@ -27,7 +27,7 @@ func (c *Cluster) Add(d *Daemon) *Daemon {
 	d.Kind, d.Program = cmp.Or(d.Kind, kind), cmp.Or(d.Program, c.cfg.Bin)
 	d.Config = cmp.Or(d.Config, filepath.Join(c.Dir(), d.node()+".toml"))
 	d.Log = cmp.Or(d.Log, filepath.Join(c.Dir(), "log", d.Name+".log"))
-	d.moreEnv, d.run = c.cfg.Env, c.run()
+	d.moreEnv, d.run, d.sick = c.cfg.Env, c.run(), c.cfg.SickDisks && d.Kind == fault.KindHost
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.added = append(c.added, d)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -63,6 +64,17 @@ func TestAddedDaemonHasFaultsOfDisksButNotOfNetworks(t *testing.T) {
 	}
 	if _, err := c.Break(t.Context(), fault.Action{Do: fault.Cut}, d.Name); !errors.Is(err, status.Unsupported) {
 		t.Errorf("a cut: %v", err)
+	}
+}
+
+func TestHostThatDiskFaultsWouldMissIsRefused(t *testing.T) {
+	c, _ := addedCluster(t)
+	file := filepath.Join(t.TempDir(), "host.toml")
+	succeed(t, os.WriteFile(file, []byte(`name = "db1"`), 0o600))
+	for _, name := range []string{"host-2", "db1"} {
+		if err := c.Add(&Daemon{Name: name, Kind: fault.KindHost, Config: file}).Start(); !errors.Is(err, status.Invalid) {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 

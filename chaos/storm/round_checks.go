@@ -204,7 +204,7 @@ func (p *play) credit(hosts int) {
 	})
 	underLoad := count(func(do fault.Verb, who string) bool {
 		return do != fault.Idle && (do != fault.Unplug || who != fault.All)
-	})
+	}) - int(p.clients.lossesEnded.Load())
 	add := func(id string, n int, by string) {
 		if guarantee := p.rep.Guarantee(id); n > 0 {
 			guarantee.Tested += n

@@ -56,6 +56,15 @@ func TestFaultsTestOnlyTheirGuarantees(t *testing.T) {
 	}
 }
 
+func TestPowerCutOfTheOnlyReplicaDoesNotTestAvailability(t *testing.T) {
+	f := newFakeCluster(t, "")
+	f.x.Events, f.x.Faults = []report.Event{{Do: "unplug", Who: "host-1"}}, 1
+	f.clients.lossesEnded.Add(1)
+	if f.credit(0); f.kept() != "P3" {
+		t.Errorf("the report keeps %q", f.kept())
+	}
+}
+
 func TestReplicaWithoutCiphertextDoesNotTestConfidentiality(t *testing.T) {
 	f := newFakeCluster(t, "volume 128M 2 encrypted")
 	f.must(f.judgeCopy(f.ctx, &pb.Volume{WrappedBy: "k"}, "host-2", onDisk(nil)))
