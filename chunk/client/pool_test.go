@@ -178,7 +178,7 @@ func TestBusyStoreMakesItsLinkWaitAtTheMemoryLimit(t *testing.T) {
 	for name, c := range map[string]struct {
 		oldest time.Duration
 		shared bool
-	}{"long queue": {time.Millisecond, true}, "sync": {900 * time.Millisecond, true}, "long sync and no other store": {20 * time.Second, false}} {
+	}{"long queue": {time.Millisecond, true}, "sync": {450 * time.Millisecond, true}, "long sync and no other store": {20 * time.Second, false}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			busy, other := busyStore{newHungStore(), c.oldest, make(chan struct{}, 1000)}, newMemStore(false)
