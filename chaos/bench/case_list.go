@@ -116,7 +116,7 @@ func (r *caseRun) commit(ctx context.Context) (contrast, error) {
 		return contrast{}, err
 	}
 	commits, err := hotWrite.flushed().repeatFor(ctx, r.uris[0], 0, r.cfg.Each)
-	return contrast{median(commits.ms), median(writes.ms)}, err
+	return contrast{median(commits.Ms), median(writes.Ms)}, err
 }
 
 // narrowAndWideVolume grows the second volume until it has spread over wideStores.
@@ -145,7 +145,7 @@ func (r *caseRun) wide(ctx context.Context) (contrast, error) {
 		return contrast{}, err
 	}
 	wide, err := hotWrite.flushed().repeatFor(ctx, r.uris[1], 0, r.cfg.Each)
-	return contrast{wide.perSecond, narrow.perSecond}, err
+	return contrast{wide.PerSecond, narrow.PerSecond}, err
 }
 
 func (r *caseRun) reads(ctx context.Context) (x contrast, err error) {

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 )
@@ -42,7 +43,7 @@ func (d *database) busy(ctx context.Context) (Commits, error) {
 	if err != nil {
 		return Commits{}, err
 	}
-	return Commits{l.perSecond, l.p99()}, nil
+	return Commits{l.PerSecond, l.P99Ms()}, nil
 }
 
 // stream writes to the neighbour's disk until meanwhile returns. It returns the MiB per second.
@@ -51,20 +52,17 @@ func (d *database) stream(ctx context.Context, meanwhile func() error) (float64,
 	if err != nil {
 		return 0, err
 	}
-	streaming, stop := context.WithCancel(ctx)
-	data, ended, began := slices.Repeat([]byte{1}, 1<<20), make(chan error), time.Now()
+	data, began := slices.Repeat([]byte{1}, 1<<20), time.Now()
 	var written atomic.Int64
-	go func() {
-		ended <- inParts(streamDepth, streamDepth, 1, func(first, _ int) (err error) {
+	err = traffic.Beside(ctx, func(streaming context.Context) error {
+		return inParts(streamDepth, streamDepth, 1, func(first, _ int) (err error) {
 			for mib := uint64(first); err == nil && streaming.Err() == nil; mib += streamDepth {
 				_, err = dev.WriteAt(data, int64(mib%(d.cfg.SizeBytes>>20))<<20)
 				written.Add(1)
 			}
 			return err
 		})
-	}()
-	err = meanwhile()
-	stop()
-	err = errors.Join(err, <-ended, dev.Flush(), dev.Close())
+	}, meanwhile)
+	err = errors.Join(err, dev.Flush(), dev.Close())
 	return float64(written.Load()) / time.Since(began).Seconds(), err
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -231,7 +232,7 @@ func uncached(ctx context.Context, devices []*os.File, run func() error) error {
 	if err := evict(); err != nil {
 		return err
 	}
-	return alongside(ctx, func(ctx context.Context) (err error) {
+	return traffic.Beside(ctx, func(ctx context.Context) (err error) {
 		for err == nil && linux.Sleep(ctx, evictEvery) == nil {
 			err = evict()
 		}

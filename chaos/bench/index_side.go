@@ -17,6 +17,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -124,7 +125,7 @@ func (s *indexSide) run(ctx context.Context, j job, d time.Duration, options ...
 	if err != nil {
 		return x, err
 	}
-	err = alongside(ctx, func(running context.Context) error {
+	err = traffic.Beside(ctx, func(running context.Context) error {
 		for linux.Sleep(running, memoryPollEvery) == nil {
 			if _, err := s.observe(ctx); err != nil {
 				return err

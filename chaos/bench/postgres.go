@@ -19,6 +19,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testbed"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -128,20 +129,20 @@ func (p *postgres) bench(ctx context.Context, s side, clients int, d time.Durati
 
 // parsePgbench reads pgbench's report, and its log with one line for each transaction.
 func parsePgbench(report, log string) (x sample, err error) {
-	var l latencies
+	var l traffic.Series
 	for line := range strings.Lines(log) {
 		var client, number, us int
 		if _, err := fmt.Sscan(line, &client, &number, &us); err != nil {
 			return x, fmt.Errorf("cannot read %q in pgbench's log: %w", line, err)
 		}
-		l.ms = append(l.ms, float64(us)/1000)
+		l.Ms = append(l.Ms, float64(us)/1000)
 	}
 	_, rate, _ := strings.Cut(report, "\ntps = ")
 	rate, _, _ = strings.Cut(rate, " ")
-	if x.IOPerS, err = strconv.ParseFloat(rate, 64); err != nil || len(l.ms) == 0 {
+	if x.IOPerS, err = strconv.ParseFloat(rate, 64); err != nil || len(l.Ms) == 0 {
 		return x, fmt.Errorf("pgbench reported no transactions: %s", lastLines(report))
 	}
-	slices.Sort(l.ms)
-	x.IOs, x.P99Us = float64(len(l.ms)), l.p99()*1000
+	slices.Sort(l.Ms)
+	x.IOs, x.P99Us = float64(len(l.Ms)), l.P99Ms()*1000
 	return x, nil
 }

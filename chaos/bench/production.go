@@ -220,7 +220,7 @@ func (p *production) besideNeighbour(ctx context.Context, s *contender, run func
 	if err != nil {
 		return Commits{}, err
 	}
-	return Commits{l.perSecond, l.p99()}, nil
+	return Commits{l.PerSecond, l.P99Ms()}, nil
 }
 
 func (p *production) result(samples map[string][][]sample, roundTrip time.Duration) *productionResult {

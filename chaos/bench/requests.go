@@ -11,20 +11,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 )
-
-// alongside runs background until run has returned, and then cancels its context.
-func alongside(ctx context.Context, background func(context.Context) error, run func() error) error {
-	ctx, stop := context.WithCancel(ctx)
-	ended := make(chan error)
-	go func() { ended <- background(ctx) }()
-	err := run()
-	stop()
-	return errors.Join(err, <-ended)
-}
 
 // A request is something that a client does with a disk.
 type request func(*nbdclient.Client) error
@@ -52,46 +43,26 @@ func (r request) once(ctx context.Context, uri string) error {
 	return errors.Join(r(dev), dev.Close())
 }
 
-// latencies describes a series of at least one request.
-type latencies struct {
-	ms        []float64 // ascending
-	perSecond float64
-}
-
-func (l latencies) p99() float64 { return l.ms[len(l.ms)*99/100] }
-
 // repeat starts the request every interval, or when the previous one ends if that is later, until ctx ends.
-func (r request) repeat(ctx context.Context, uri string, interval time.Duration) (l latencies, err error) {
+func (r request) repeat(ctx context.Context, uri string, interval time.Duration) (l traffic.Series, err error) {
 	dialing, cancel := context.WithTimeout(context.WithoutCancel(ctx), startMaxWait)
 	defer cancel()
 	dev, err := nbdclient.Dial(dialing, uri, nil)
 	if err != nil {
 		return l, err
 	}
-	began := time.Now()
-	for due := began; err == nil && (len(l.ms) == 0 || ctx.Err() == nil); {
-		start := time.Now()
-		err = r(dev)
-		l.ms = append(l.ms, inMs(time.Since(start)))
-		if due = due.Add(interval); time.Until(due) <= 0 {
-			due = time.Now()
-		} else if linux.Sleep(ctx, time.Until(due)) != nil {
-			break
-		}
-	}
-	l.perSecond = float64(len(l.ms)) / time.Since(began).Seconds()
-	slices.Sort(l.ms)
+	l, err = traffic.Pace{Interval: interval}.Repeat(ctx, func(int64) error { return r(dev) })
 	return l, errors.Join(err, dev.Close())
 }
 
 // repeatFor repeats the request for the time d.
-func (r request) repeatFor(ctx context.Context, uri string, interval, d time.Duration) (latencies, error) {
+func (r request) repeatFor(ctx context.Context, uri string, interval, d time.Duration) (traffic.Series, error) {
 	return r.repeatDuring(ctx, uri, interval, func() error { return linux.Sleep(ctx, d) })
 }
 
 // repeatDuring repeats the request until run returns.
-func (r request) repeatDuring(ctx context.Context, uri string, interval time.Duration, run func() error) (l latencies, err error) {
-	err = alongside(ctx, func(ctx context.Context) (err error) {
+func (r request) repeatDuring(ctx context.Context, uri string, interval time.Duration, run func() error) (l traffic.Series, err error) {
+	err = traffic.Beside(ctx, func(ctx context.Context) (err error) {
 		l, err = r.repeat(ctx, uri, interval)
 		return err
 	}, run)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/internal/together"
 )
@@ -78,8 +79,8 @@ type frozen struct {
 	uri  string
 
 	idle  check.Device // an old connection that was idle until the takeover
-	stop  func() error
-	since int64 // history's time when the takeover's attach returned
+	job   *traffic.Job // runs old
+	since int64        // history's time when the takeover's attach returned
 	asked int
 	done  chan error
 	late  int // operations that succeeded but must not have
@@ -100,10 +101,7 @@ func (v *frozen) prepare(ctx context.Context, again bool) (err error) {
 	if v.idle, err = dial(ctx); err != nil {
 		return err
 	}
-	runCtx, cancel := context.WithCancel(ctx)
-	ran := make(chan error, 1)
-	go func() { ran <- v.old.Run(runCtx) }()
-	v.stop = func() error { cancel(); return <-ran }
+	v.job = traffic.Start(ctx, v.old.Run)
 	v.late = 0
 	return nil
 }
@@ -152,7 +150,7 @@ func (v *frozen) finish(ctx context.Context) error {
 		return err
 	}
 	// The old load cannot reconnect; the outcome of its pending operations is unknown.
-	if err := v.stop(); err != nil && !strings.Contains(err.Error(), "cannot reconnect to the disk") {
+	if err := v.job.Stop(); err != nil && !strings.Contains(err.Error(), "cannot reconnect to the disk") {
 		return err
 	}
 	if err := v.next.Run(ctx); err != nil {

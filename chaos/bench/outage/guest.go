@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 )
 
 // The clients work behind the area of the verified load. Each block there always gets the same content,
@@ -95,22 +95,27 @@ type client struct {
 	pause time.Duration
 }
 
+// repeat sends requests until ctx ends, and waits for the last one. It returns their latencies, ascending.
+func (l *lab) repeat(ctx context.Context, dev check.Device, c client) (ms []float64, err error) {
+	s, err := traffic.Pace{Pause: c.pause}.Repeat(ctx, func(n int64) error { return c.do(dev, n) })
+	l.requests.Add(int64(len(s.Ms)))
+	return s.Ms, err
+}
+
+func fromMs(ms float64) time.Duration { return time.Duration(ms * float64(time.Millisecond)) }
+
 // run sends requests for a time, and waits for the last one. It returns their number and longest latency.
 func (l *lab) run(ctx context.Context, uri string, c client, length time.Duration) (n int64, longest time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, length+settleMaxFor)
 	defer cancel()
+	var ms []float64
 	err = connected(ctx, uri, func(dev check.Device) (err error) {
-		for end := time.Now().Add(length); err == nil && time.Now().Before(end); n++ {
-			began := time.Now()
-			err = c.do(dev, n)
-			if longest = max(longest, time.Since(began)); err == nil && c.pause > 0 {
-				err = linux.Sleep(ctx, c.pause)
-			}
-		}
-		return err
+		sending, stop := context.WithTimeout(ctx, length)
+		defer stop()
+		ms, err = l.repeat(sending, dev, c)
+		return errors.Join(err, ctx.Err())
 	})
-	l.requests.Add(n)
-	return n, longest, err
+	return int64(len(ms)), fromMs(quantile(ms, 1)), err
 }
 
 // connected calls use with a new connection. The end of ctx closes that, which fails a request that hangs.

@@ -13,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/internal/linux"
 )
 
@@ -40,8 +41,7 @@ type lab struct {
 
 	requests atomic.Int64 // of the simple clients (guest.go)
 
-	stop func() error // ends the running load; nil: none runs
-	done <-chan error // the running load's early end
+	running *traffic.Job // the current load; nil: none runs
 }
 
 func newLab(ctx context.Context, cfg Config, name string, rounds int) (*lab, error) {
@@ -53,13 +53,7 @@ func newLab(ctx context.Context, cfg Config, name string, rounds int) (*lab, err
 	return &lab{Cluster: c, cfg: cfg, name: name, rounds: rounds}, err
 }
 
-func (l *lab) close() error {
-	var err error
-	if l.stop != nil {
-		err = l.stop()
-	}
-	return errors.Join(err, l.Close())
-}
+func (l *lab) close() error { return errors.Join(l.stop(), l.Close()) }
 
 // talk reports progress.
 func (l *lab) talk(round int, format string, args ...any) {
@@ -103,23 +97,22 @@ func touch(ctx context.Context, uri string) error {
 func steady() check.Config { return check.Config{Conns: 2, Depth: 4, Rate: 2000} }
 
 // begin runs the load until l.stop.
-func (l *lab) begin(ctx context.Context, load *check.Load) {
-	ctx, cancel := context.WithCancel(ctx)
-	ran := make(chan error, 1)
-	go func() { ran <- load.Run(ctx) }()
-	l.done = ran
-	l.stop = func() error { cancel(); l.stop = nil; return <-ran }
+func (l *lab) begin(ctx context.Context, load *check.Load) { l.running = traffic.Start(ctx, load.Run) }
+
+// stop ends the load, if one runs.
+func (l *lab) stop() error {
+	err := l.running.Stop()
+	l.running = nil
+	return err
 }
 
 // alive returns an error if the load has stopped on its own.
 func (l *lab) alive() error {
-	select {
-	case err := <-l.done:
-		l.stop = nil
-		return fmt.Errorf("the client's load failed: %w", err)
-	default:
-		return nil
+	err := l.running.Alive()
+	if err != nil {
+		l.running = nil
 	}
+	return err
 }
 
 // settle waits until all replicas of the volume are in sync and some time of

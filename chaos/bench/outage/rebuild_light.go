@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 )
 
 // lightPause follows each request of the light guest, which so has at most 50 IOPS.
@@ -105,28 +105,21 @@ func duration(wait func() error) (time.Duration, error) {
 
 // besideLightGuest reads, writes and sometimes flushes until wait returns.
 func (l *lab) besideLightGuest(ctx context.Context, uri string, wait func() error) (p99, took time.Duration, err error) {
-	dev, err := check.NBD(uri, nil)(ctx)
-	if err != nil {
-		return 0, 0, err
-	}
-	ctx, stop := context.WithCancel(ctx)
-	var latencies []float64
-	ended := make(chan error, 1)
-	go func() {
-		var err error
-		mix := []request{read, write, read, write, read, write, read, commit}
-		for n := 0; err == nil && linux.Sleep(ctx, lightPause) == nil; n++ {
-			began := time.Now()
-			err = mix[n%len(mix)](dev, int64(n))
-			latencies = append(latencies, float64(time.Since(began)))
-		}
-		ended <- err
-	}()
-	took, err = duration(wait)
-	if stop(); err != nil {
-		return 0, 0, errors.Join(err, dev.Close(), <-ended) // a request may hang until the close
-	}
-	err = errors.Join(<-ended, dev.Close())
-	l.requests.Add(int64(len(latencies)))
-	return time.Duration(quantile(latencies, 0.99)).Round(time.Microsecond), took, err
+	mix := []request{read, write, read, write, read, write, read, commit}
+	light := client{func(dev check.Device, n int64) error { return mix[int(n)%len(mix)](dev, n) }, lightPause}
+	open, hangUp := context.WithCancel(ctx)
+	defer hangUp()
+	var ms []float64
+	err = connected(open, uri, func(dev check.Device) error {
+		return traffic.Beside(ctx, func(ctx context.Context) (err error) {
+			ms, err = l.repeat(ctx, dev, light)
+			return err
+		}, func() (err error) {
+			if took, err = duration(wait); err != nil {
+				hangUp() // a request may hang until then
+			}
+			return err
+		})
+	})
+	return fromMs(quantile(ms, 0.99)).Round(time.Microsecond), took, err
 }

@@ -54,7 +54,7 @@ func (l *lab) loseTwo(ctx context.Context, name string) (time.Duration, error) {
 	}
 	waited := time.Since(began)
 	err = errors.Join(l.stop(), l.Release(victims[0]), l.Release(victims[1]), l.settle(ctx, name), l.Detach(ctx, name))
-	if l.done = nil; err == nil {
+	if err == nil {
 		_, err = l.Cairn(ctx, "volume", "rm", name, "--now")
 	}
 	return waited, err

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 )
 
@@ -16,8 +17,7 @@ import (
 type SequenceWriter struct {
 	t       *testing.T
 	disk    []*nbdclient.Patient // reconnect when their server restarts
-	stop    chan struct{}
-	done    chan error
+	job     *traffic.Job
 	written atomic.Int64
 }
 
@@ -29,7 +29,7 @@ const (
 // StartSequenceWriter starts writing to the NBD exports at uris.
 func StartSequenceWriter(t *testing.T, uris ...string) *SequenceWriter {
 	t.Helper()
-	k := &SequenceWriter{t: t, stop: make(chan struct{}), done: make(chan error, 1)}
+	k := &SequenceWriter{t: t}
 	for _, u := range uris {
 		d, err := nbdclient.DialPatient(context.Background(), u, nil, Timeout)
 		if err != nil {
@@ -37,28 +37,22 @@ func StartSequenceWriter(t *testing.T, uris ...string) *SequenceWriter {
 		}
 		k.disk = append(k.disk, d)
 	}
-	go func() { k.done <- k.run() }()
+	k.job = traffic.Start(t.Context(), k.run)
 	return k
 }
 
-func (k *SequenceWriter) run() error {
-	b := make([]byte, 4096)
-	for gen := uint64(1); ; gen++ {
-		for i := range int64(TickBlocks) {
-			for _, d := range k.disk {
-				select {
-				case <-k.stop:
-					return nil
-				default:
-				}
-				binary.LittleEndian.PutUint64(b, gen)
-				if _, err := d.WriteAt(b, tickAt+i*4096); err != nil {
-					return fmt.Errorf("write %d of block %d: %w", gen, i, err)
-				}
-				k.written.Add(1)
-			}
+func (k *SequenceWriter) run(ctx context.Context) error {
+	b, disks := make([]byte, 4096), int64(len(k.disk))
+	_, err := traffic.Pace{}.Repeat(ctx, func(n int64) error {
+		gen, block := 1+n/disks/TickBlocks, n/disks%TickBlocks
+		binary.LittleEndian.PutUint64(b, uint64(gen))
+		if _, err := k.disk[n%disks].WriteAt(b, tickAt+block*4096); err != nil {
+			return fmt.Errorf("write %d of block %d: %w", gen, block, err)
 		}
-	}
+		k.written.Add(1)
+		return nil
+	})
+	return err
 }
 
 // AwaitProgress waits until every block has been written again.
@@ -71,8 +65,7 @@ func (k *SequenceWriter) AwaitProgress() {
 // End stops the writer, which must have seen no error.
 func (k *SequenceWriter) End() {
 	k.t.Helper()
-	close(k.stop)
-	if err := <-k.done; err != nil {
+	if err := k.job.Stop(); err != nil {
 		k.t.Fatal(err)
 	}
 	for _, d := range k.disk {
