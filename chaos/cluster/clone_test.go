@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 )
 
 // flatten flattens the volume in the background, retrying whenever the command fails.
@@ -69,12 +70,12 @@ func TestLongFlattenWhileHostsDie(t *testing.T) {
 	read = append(read, "read -P 99 3M 8k", "read -P 0 9M 64k", "read -P 2 9280k 960k")
 
 	l := newLoad(t, uri, seed, 0)
-	stop, done := start(t.Context(), l)
-	awaitOps(t, l, done, 1000)
+	running := traffic.StartVerified(t.Context(), l)
+	awaitOps(t, running, 1000)
 	flat := flatten(t, c)
 	hosts := c.Names(fault.KindHost)
 	for i := range kills {
-		awaitOps(t, l, done, 100)
+		awaitOps(t, running, 100)
 		victim := hosts[rng.IntN(len(hosts))]
 		if i == 1 {
 			victim = gateway
@@ -93,8 +94,8 @@ func TestLongFlattenWhileHostsDie(t *testing.T) {
 	case <-ctx.Done():
 		t.Fatal("the clone is not flattened")
 	}
-	awaitOps(t, l, done, 1000)
-	if err := stop(); err != nil {
+	awaitOps(t, running, 1000)
+	if err := running.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	cairn("volume", "snapshot", "rm", origin+"@s", "--wait")

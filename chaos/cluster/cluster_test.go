@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -38,12 +39,12 @@ func TestAllKilledAtOnce(t *testing.T) {
 	c := startCluster(t)
 	l := newLoad(t, startVolume(t, c), 21, 0)
 	for range 2 {
-		stop, done := start(t.Context(), l)
-		awaitOps(t, l, done, 5000)
+		running := traffic.StartVerified(t.Context(), l)
+		awaitOps(t, running, 5000)
 		if err := c.KillAll(); err != nil {
 			t.Fatal(err)
 		}
-		if err := stop(); err != nil {
+		if err := running.Stop(); err != nil {
 			t.Fatal(err)
 		}
 		before := l.History().Ops()
@@ -67,9 +68,9 @@ func TestOnlyReplicaKeepsUnflushedWrites(t *testing.T) {
 	}
 	l := newLoad(t, attach(t, c, gateway), 22, 0)
 	for range 3 {
-		stop, done := start(t.Context(), l)
-		awaitOps(t, l, done, 1000)
-		if err := errors.Join(c.KillAll(), stop(), c.ReleaseAll()); err != nil {
+		running := traffic.StartVerified(t.Context(), l)
+		awaitOps(t, running, 1000)
+		if err := errors.Join(c.KillAll(), running.Stop(), c.ReleaseAll()); err != nil {
 			t.Fatal(err)
 		}
 		readAll(t, l)
@@ -89,20 +90,20 @@ func TestReplicasEqualAfterGatewayCrash(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.SetDial(check.NBD(attach(t, c, host), nil))
-		stop, done := start(t.Context(), l)
-		awaitOps(t, l, done, 3000)
+		running := traffic.StartVerified(t.Context(), l)
+		awaitOps(t, running, 3000)
 		// A stopped process loses the requests that it has not read when it is killed.
 		lagging := hosts[(i+1)%len(hosts)]
 		paused := make(chan error, 1)
 		go func() { paused <- c.Pause(lagging, testMaxWait) }()
-		awaitWaiting(t, l, done, paused)
+		awaitWaiting(t, running, paused)
 		if err := c.KillAtOnce(host, lagging); err != nil {
 			t.Fatal(err)
 		}
 		if err := <-paused; err != nil && !errors.Is(err, status.NotFound) { // it was killed while paused
 			t.Fatal(err)
 		}
-		if err := stop(); err != nil {
+		if err := running.Stop(); err != nil {
 			t.Fatal(err)
 		}
 		readAll(t, l) // the gateway is back

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 )
 
 // After one failed sync, a store goes offline and reports the cause, and no client I/O fails.
@@ -13,7 +14,7 @@ func TestFailedSyncTakesStoreOffline(t *testing.T) {
 	t.Setenv("CAIRN_DISK_RULES", "host-2: sync #40 fails EIO")
 	c := startCluster(t)
 	l := newLoad(t, startVolume(t, c), 51, 0)
-	stop, done := start(t.Context(), l)
+	running := traffic.StartVerified(t.Context(), l)
 	ctx, cancel := context.WithTimeout(t.Context(), testMaxWait)
 	defer cancel()
 	var stores []struct{ Host, State string }
@@ -34,8 +35,8 @@ func TestFailedSyncTakesStoreOffline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	awaitOps(t, l, done, 3000)
-	if err := stop(); err != nil {
+	awaitOps(t, running, 3000)
+	if err := running.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	if n := l.Stats().Reconnects; n > 0 {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/nbd/client"
 )
 
@@ -146,8 +147,8 @@ func TestExternalClientSurvivesGatewayKills(t *testing.T) {
 	o := newExternalClient(t, c)
 	o.serve()
 	l := check.NewLoad(check.Config{Dial: check.NBD(o.attach(volumeName), nil), Seed: 7, Base: areaBase, Blocks: areaBlocks, Conns: 1, Depth: 8, Log: t.Logf})
-	stop, done := start(t.Context(), l)
-	awaitOps(t, l, done, 500)
+	running := traffic.StartVerified(t.Context(), l)
+	awaitOps(t, running, 500)
 	for range 4 {
 		at := o.look()
 		if err := c.Hold(at.Host); err != nil {
@@ -157,7 +158,7 @@ func TestExternalClientSurvivesGatewayKills(t *testing.T) {
 		if err := c.Kill(at.Host); err != nil {
 			t.Fatal(err)
 		}
-		awaitOps(t, l, done, 500)
+		awaitOps(t, running, 500)
 		now := o.look()
 		t.Logf("%s killed: %s serves, longest operation %v", at.Host, now.Host, l.History().Longest(from, l.History().NowNs()).Round(time.Millisecond))
 		if now.Host == at.Host || now.State != "connected" {
@@ -168,7 +169,7 @@ func TestExternalClientSurvivesGatewayKills(t *testing.T) {
 		}
 		waitInSync(t, c)
 	}
-	if err := stop(); err != nil {
+	if err := running.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	for _, k := range l.Stats().Kinds {
@@ -195,8 +196,8 @@ func TestLongExternalClientSurvivesGatewayHang(t *testing.T) {
 	o := newExternalClient(t, c)
 	o.serve()
 	l := check.NewLoad(check.Config{Dial: check.NBD(o.attach(volumeName), nil), Seed: 9, Base: areaBase, Blocks: areaBlocks, Conns: 1, Depth: 8, Log: t.Logf})
-	stop, done := start(t.Context(), l)
-	awaitOps(t, l, done, 500)
+	running := traffic.StartVerified(t.Context(), l)
+	awaitOps(t, running, 500)
 	at := o.look()
 	from := l.History().NowNs()
 	paused := make(chan error, 1)
@@ -208,14 +209,14 @@ func TestLongExternalClientSurvivesGatewayHang(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	awaitOps(t, l, done, 500)
+	awaitOps(t, running, 500)
 	t.Logf("%s hangs: %s serves, longest operation %v", at.Host, o.look().Host, l.History().Longest(from, l.History().NowNs()).Round(time.Millisecond))
 	if err := <-paused; err != nil {
 		t.Fatal(err)
 	}
-	awaitOps(t, l, done, 500)
+	awaitOps(t, running, 500)
 	waitInSync(t, c)
-	if err := stop(); err != nil {
+	if err := running.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	readAll(t, l)
@@ -299,14 +300,14 @@ func TestExternalClientSurvivesServiceKill(t *testing.T) {
 	o := newExternalClient(t, c)
 	kill := o.serve()
 	l := check.NewLoad(check.Config{Dial: check.PatientNBD(o.attach(volumeName), testMaxWait), Seed: 8, Base: areaBase, Blocks: areaBlocks, Conns: 1, Depth: 8, Log: t.Logf})
-	stop, done := start(t.Context(), l)
+	running := traffic.StartVerified(t.Context(), l)
 	for range 3 {
-		awaitOps(t, l, done, 300)
+		awaitOps(t, running, 300)
 		kill()
 		kill = o.serve()
 	}
-	awaitOps(t, l, done, 300)
-	if err := stop(); err != nil {
+	awaitOps(t, running, 300)
+	if err := running.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	readAll(t, l)

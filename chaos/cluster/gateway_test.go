@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 )
 
 // The gateway is killed repeatedly under verified load, and clients must notice only a pause. The
@@ -34,20 +35,20 @@ func TestGatewayKilled(t *testing.T) {
 
 func killGateway(t *testing.T, c *Cluster, dial func(context.Context) (check.Device, error), base int64, kills int) {
 	l := check.NewLoad(check.Config{Dial: dial, Seed: 31, Base: base, Blocks: areaBlocks, Conns: 1, Depth: 8, Log: t.Logf})
-	stop, done := start(t.Context(), l)
+	running := traffic.StartVerified(t.Context(), l)
 	var stalls []time.Duration
 	for n := range kills {
-		awaitOps(t, l, done, 500)
+		awaitOps(t, running, 500)
 		from := l.History().NowNs()
 		if err := c.Kill(gateway); err != nil { // its supervisor restarts it
 			t.Fatal(err)
 		}
-		awaitOps(t, l, done, 200) // some complete before the kill takes effect
+		awaitOps(t, running, 200) // some complete before the kill takes effect
 		stalls = append(stalls, l.History().Longest(from, l.History().NowNs()))
 		t.Logf("kill %d of %d: longest operation %v", n+1, kills, stalls[n].Round(time.Millisecond))
 		waitInSync(t, c)
 	}
-	if err := stop(); err != nil {
+	if err := running.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	st := l.Stats()

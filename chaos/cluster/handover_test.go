@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 )
 
 // handOverPatience is how long a client redials an export that may be gone permanently.
@@ -22,8 +23,8 @@ func TestHandOver(t *testing.T) {
 	moved := 0
 	for n := range testenv.Rounds(t, 4, 50) {
 		from, to := hosts[n%len(hosts)], hosts[(n+1)%len(hosts)]
-		stop, done := start(t.Context(), l)
-		awaitOps(t, l, done, 300)
+		running := traffic.StartVerified(t.Context(), l)
+		awaitOps(t, running, 300)
 		// The load's clients stop when they lose the export.
 		victim := []string{"", from, to, "leader"}[n%4]
 		asked := make(chan error, 1)
@@ -43,7 +44,7 @@ func TestHandOver(t *testing.T) {
 		}
 		err := <-asked
 		t.Logf("hand-over %d from %s to %s, %q killed: %v", n+1, from, to, victim, err)
-		_ = stop() // its export is going away; the history has all its results
+		_ = running.Stop() // its export is going away; the history has all its results
 		if err == nil {
 			moved++
 		}

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 )
 
 // This file has the helpers of this package's tests, which run real clusters. A test fails if it
@@ -71,46 +73,33 @@ func newLoad(t *testing.T, uri string, seed uint64, ops int) *check.Load {
 	return check.NewLoad(check.Config{Dial: check.NBD(uri, nil), Seed: seed, Base: areaBase, Blocks: areaBlocks, Ops: ops, Log: t.Logf})
 }
 
-// start runs the load in the background. stop ends it and returns its result; done delivers the
-// result if the load ends by itself.
-func start(ctx context.Context, l *check.Load) (stop func() error, done <-chan error) {
-	ctx, cancel := context.WithCancel(ctx)
-	ran := make(chan error, 1)
-	go func() { ran <- l.Run(ctx) }()
-	return func() error { cancel(); return <-ran }, ran
+// awaitLoad waits until a condition is true. The load must last until then.
+func awaitLoad(t *testing.T, l traffic.Verified, every time.Duration, what string, condition func() bool) {
+	t.Helper()
+	err := Poll(t.Context(), every, machines.Forever, what, func() (bool, error) { return condition(), l.Alive() })
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // awaitOps waits until n more operations have completed.
-func awaitOps(t *testing.T, l *check.Load, done <-chan error, n int) {
+func awaitOps(t *testing.T, l traffic.Verified, n int) {
 	t.Helper()
-	count := func() (sum int) {
-		for _, k := range l.Stats().Kinds {
-			sum += k.Count
-		}
-		return sum
-	}
-	for want := count() + n; count() < want; {
-		select {
-		case err := <-done:
-			t.Fatalf("the load ended early: %v", err)
-		case <-time.After(pollEvery):
-		}
-	}
+	want := traffic.Completed(l.Load) + n
+	awaitLoad(t, l, pollEvery, "more operations have completed", func() bool { return traffic.Completed(l.Load) >= want })
 }
 
-// awaitWaiting waits until most of the load's clients are blocked. The load, and the pause that
-// blocks them, must last until then.
-func awaitWaiting(t *testing.T, l *check.Load, done, paused <-chan error) {
+// awaitWaiting waits until most of the load's clients are blocked. The pause that blocks them must
+// last until then.
+func awaitWaiting(t *testing.T, l traffic.Verified, paused <-chan error) {
 	t.Helper()
-	for l.Waiting() < 24 { // of 32
-		select {
-		case err := <-done:
-			t.Fatalf("the load ended early: %v", err)
-		case err := <-paused:
-			t.Fatalf("the pause ended early: %v", err)
-		case <-time.After(time.Millisecond):
+	awaitLoad(t, l, time.Millisecond, "most clients are blocked", func() bool {
+		blocked := l.Waiting() >= 24 // of 32
+		if !blocked && len(paused) > 0 {
+			t.Fatalf("the pause ended early: %v", <-paused)
 		}
-	}
+		return blocked
+	})
 }
 
 func waitInSync(t *testing.T, c *Cluster) {

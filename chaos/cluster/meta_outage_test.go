@@ -3,6 +3,8 @@ package cluster
 import (
 	"testing"
 	"time"
+
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 )
 
 // withoutMeta is the length of the metadata outage, well beyond a lease.
@@ -14,8 +16,8 @@ const withoutMeta = 20 * time.Second
 func TestIOContinuesDuringMetadataOutage(t *testing.T) {
 	c := startCluster(t)
 	l := newLoad(t, startVolume(t, c), 33, 0)
-	stop, done := start(t.Context(), l)
-	awaitOps(t, l, done, 3000) // all chunks are allocated by now
+	running := traffic.StartVerified(t.Context(), l)
+	awaitOps(t, running, 3000) // all chunks are allocated by now
 	waitInSync(t, c)
 	nodes := c.Names("meta")
 	for _, n := range nodes {
@@ -28,21 +30,21 @@ func TestIOContinuesDuringMetadataOutage(t *testing.T) {
 	}
 	from := l.History().NowNs()
 	for end := time.Now().Add(withoutMeta); time.Now().Before(end); {
-		awaitOps(t, l, done, 100)
+		awaitOps(t, running, 100)
 	}
-	if err := stop(); err != nil { // waits for the operations in flight, so none of them needs the metadata
+	if err := running.Stop(); err != nil { // waits for the operations in flight, so none of them needs the metadata
 		t.Fatal(err)
 	}
 	t.Logf("%v without metadata: longest operation %v", withoutMeta, l.History().Longest(from, l.History().NowNs()).Round(time.Millisecond))
-	stop, done = start(t.Context(), l)
+	running = traffic.StartVerified(t.Context(), l)
 	for _, n := range nodes {
 		if err := c.Release(n); err != nil {
 			t.Fatal(err)
 		}
 	}
-	awaitOps(t, l, done, 1000)
+	awaitOps(t, running, 1000)
 	waitInSync(t, c)
-	if err := stop(); err != nil {
+	if err := running.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	for _, k := range l.Stats().Kinds {

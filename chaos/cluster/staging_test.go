@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/chunk/mount"
 )
 
@@ -16,9 +17,9 @@ import (
 func TestLostStagingAreaIsAnEvent(t *testing.T) {
 	c := startCluster(t)
 	l := newLoad(t, startVolume(t, c), 22, 0)
-	stop, done := start(t.Context(), l)
-	awaitOps(t, l, done, 100)
-	if err := errors.Join(c.KillAll(), stop()); err != nil {
+	running := traffic.StartVerified(t.Context(), l)
+	awaitOps(t, running, 100)
+	if err := errors.Join(c.KillAll(), running.Stop()); err != nil {
 		t.Fatal(err)
 	}
 	files, err := filepath.Glob(mount.StageDir + "/cairn-stage-*")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/internal/linux"
 )
 
@@ -15,9 +16,8 @@ import (
 type clients struct {
 	load *check.Load
 
-	mu   sync.Mutex // guards the fields below
-	stop context.CancelFunc
-	ran  chan error
+	mu  sync.Mutex
+	job *traffic.Job // guarded by mu; nil: the load is stopped
 
 	fail atomic.Pointer[context.CancelCauseFunc] // called with the first failure
 
@@ -31,16 +31,14 @@ type clients struct {
 func (c *clients) start(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ctx, c.stop = context.WithCancel(ctx)
-	ran := make(chan error, 1)
-	c.ran = ran
-	go func() {
+	c.job = traffic.Start(ctx, func(ctx context.Context) error {
 		err := c.load.Run(ctx)
 		if err != nil {
-			(*c.fail.Load())(clientError{err})
+			err = clientError{err}
+			(*c.fail.Load())(err)
 		}
-		ran <- err
-	}()
+		return err
+	})
 }
 
 // clientError is a failure that a client saw: an error response, wrong data or a timeout.
@@ -52,24 +50,9 @@ func (e clientError) Unwrap() error { return e.error }
 func (c *clients) halt() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ran == nil {
-		return nil
-	}
-	c.stop()
-	err := <-c.ran
-	c.ran = nil
-	if err != nil {
-		return clientError{err}
-	}
-	return nil
-}
-
-// answered returns the number of completed operations.
-func (c *clients) answered() (n int) {
-	for _, k := range c.load.Stats().Kinds {
-		n += k.Count
-	}
-	return n
+	err := c.job.Stop()
+	c.job = nil
+	return err
 }
 
 // idle pauses the load until undo is called. A full power cut waits for that.
@@ -86,7 +69,7 @@ func (c *clients) idle(ctx context.Context) (undo func() error, err error) {
 func (c *clients) hush() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.stop()
+	c.job.Cancel()
 }
 
 // resume checks every block after a power cut and restarts the load. All flushed data must be
@@ -113,7 +96,7 @@ func (c *clients) resume(ctx context.Context) error {
 
 // calm waits until n more operations have completed.
 func (c *clients) calm(ctx context.Context, n int) error {
-	for most := c.answered() + n; c.answered() < most; {
+	for most := traffic.Completed(c.load) + n; traffic.Completed(c.load) < most; {
 		if err := linux.Sleep(ctx, 25*time.Millisecond); err != nil {
 			return err
 		}

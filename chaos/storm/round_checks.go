@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/chaos/storm/report"
 )
 
@@ -211,7 +212,7 @@ func (p *play) credit(hosts int) {
 			guarantee.By = by
 		}
 	}
-	add("P1", p.clients.answered(), "operations checked for linearizability with porcupine")
+	add("P1", traffic.Completed(p.clients.load), "operations checked for linearizability with porcupine")
 	add("P2", p.clients.cuts, "power cuts of all replicas, with the flushed blocks checked after each")
 	if p.cfg.Scenario.Encrypted {
 		add("P10", p.looked, "replicas inspected on disk")

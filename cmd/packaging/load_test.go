@@ -2,6 +2,7 @@ package packaging_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -9,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/nbd"
 )
 
@@ -17,11 +20,8 @@ const maxPause = 2 * time.Second
 
 // guest runs verified I/O on a volume, and reconnects when its host restarts.
 type guest struct {
-	*check.Load
+	traffic.Verified
 	volume   string
-	stop     context.CancelFunc
-	stopped  chan struct{}
-	err      error // valid once stopped is closed
 	measured int64 // the end of the last step, on the history's clock
 }
 
@@ -44,30 +44,28 @@ func (gs *guests) start(m *machine, volume string) {
 	must(gs.t, err)
 	gs.t.Cleanup(func() { must(gs.t, dir.Close()) })
 	socket := strings.Replace(m.path("/var/lib/cairn/host/nbd.sock"), m.dir, fmt.Sprint("/proc/self/fd/", dir.Fd()), 1)
-	ctx, stop := context.WithCancel(gs.t.Context())
-	g := &guest{volume: volume, stop: stop, stopped: make(chan struct{}), Load: check.NewLoad(check.Config{
+	g := &guest{volume: volume, Verified: traffic.StartVerified(gs.t.Context(), check.NewLoad(check.Config{
 		Dial: check.PatientNBD(nbd.UnixURI(volume, socket), limit), Patient: limit,
 		Seed: uint64(len(gs.all) + 1), Base: 63 << 20, Blocks: 512, Conns: 1, Depth: 4, Rate: 100,
-	})}
-	go func() {
-		defer close(g.stopped)
-		g.err = g.Run(ctx)
-	}()
+	}))}
 	gs.all = append(gs.all, g)
 	gs.awaitAnswer(g)
 }
 
 // awaitAnswer waits until a request that is sent from now on has succeeded.
 func (gs *guests) awaitAnswer(g *guest) {
-	for now, tick := g.History().NowNs(), time.Tick(50*time.Millisecond); ; {
-		select {
-		case <-g.stopped:
-			gs.t.Fatalf("I/O on volume %s failed: %v", g.volume, g.err)
-		case <-tick:
-			if _, ok := g.History().FirstAnswer(now); ok {
-				return
-			}
+	now := g.History().NowNs()
+	err := machines.Wait{Timeout: machines.Forever}.Retry(gs.t.Context(), func() error {
+		if err := g.Alive(); err != nil {
+			return machines.Final(err)
 		}
+		if _, ok := g.History().FirstAnswer(now); !ok {
+			return errors.New("no request has succeeded")
+		}
+		return nil
+	})
+	if err != nil {
+		gs.t.Fatalf("I/O on volume %s failed: %v", g.volume, err)
 	}
 }
 
@@ -102,9 +100,7 @@ func (gs *guests) measure(name string, bound time.Duration, began time.Time) {
 func (gs *guests) verify() {
 	began := time.Now()
 	for _, g := range gs.all {
-		g.stop()
-		<-g.stopped
-		must(gs.t, g.err)
+		must(gs.t, g.Stop())
 		_, err := g.ReadAll(gs.t.Context())
 		must(gs.t, err)
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/netplane/topology"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -103,31 +104,20 @@ func (w *world) AwaitFinding(code string, repair func()) {
 	await(w.t, "recovery from "+code, func() bool { return w.problems() == "" })
 }
 
-// answered returns how many operations the load has completed.
-func (w *world) answered() (n int) {
-	for _, k := range w.io.Stats().Kinds {
-		n += k.Count
-	}
-	return n
-}
-
 // during calls act in the middle of a load and returns the highest latency. Every operation must
 // succeed and return correct data.
 func (w *world) during(what string, act func()) time.Duration {
 	w.t.Helper()
 	since := len(w.io.History().Ops())
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- w.io.Run(ctx) }()
+	job := traffic.Start(context.Background(), w.io.Run)
 	more := func(n int) {
-		at := w.answered() + n
-		await(w.t, "I/O "+what, func() bool { return w.answered() >= at || len(ended) > 0 })
+		at := traffic.Completed(w.io) + n
+		await(w.t, "I/O "+what, func() bool { return traffic.Completed(w.io) >= at || job.Alive() != nil })
 	}
 	more(300)
 	act()
 	more(1500)
-	cancel()
-	if err := <-ended; err != nil {
+	if err := job.Stop(); err != nil {
 		w.t.Errorf("%s: %v", what, err)
 	}
 	d := slowest(w.io.History(), since)

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/netplane"
@@ -148,10 +149,8 @@ func (m *measurement) run(ctx context.Context) (err error) {
 		}
 	}
 	m.io = check.NewLoad(check.Config{Dial: check.NBD(nbd.UnixURI(figureVolume, m.c.NBD(1)), nil), Seed: 1, Blocks: 1024, Depth: 8, Rate: 1000})
-	ioCtx, stop := context.WithCancel(ctx)
-	ended := make(chan error, 1)
-	go func() { ended <- m.io.Run(ioCtx) }()
-	defer func() { stop(); err = errors.Join(err, <-ended) }()
+	job := traffic.Start(ctx, m.io.Run)
+	defer func() { err = errors.Join(err, job.Stop()) }()
 	if m.probe, err = m.lab.Probe(1, 2, figureUDP, figureTCP); err != nil {
 		return err
 	}

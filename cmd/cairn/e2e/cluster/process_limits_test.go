@@ -32,7 +32,7 @@ func loadNewVolume(c *testkit.Cluster, flags ...string) *movingLoad {
 // verify ends a load that must never have been disconnected, and checks all that it has read and written.
 func (l *movingLoad) verify(c *testkit.Cluster) {
 	c.T.Helper()
-	c.Must(l.stop())
+	c.Must(l.Stop())
 	if n := l.Stats().Reconnects; n > 0 {
 		c.T.Errorf("the client was disconnected %d times", n)
 	}

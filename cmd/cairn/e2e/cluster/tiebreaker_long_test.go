@@ -10,12 +10,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -47,22 +47,18 @@ func (tr *triangle) awaitLeader(n int, among ...int) (leader int) {
 
 // movingLoad is verified I/O that follows its volume from host to host.
 type movingLoad struct {
-	*check.Load
-	uri  atomic.Value
-	stop func() error
+	traffic.Verified
+	uri atomic.Value
 }
 
 func startMovingLoad(t *testing.T, uri string) *movingLoad {
 	l := &movingLoad{}
 	l.uri.Store(uri)
-	l.Load = check.NewLoad(check.Config{Seed: 1, Blocks: 1024, Depth: 2, Rate: 100,
+	load := check.NewLoad(check.Config{Seed: 1, Blocks: 1024, Depth: 2, Rate: 100,
 		Dial: func(ctx context.Context) (check.Device, error) { return check.NBD(l.uri.Load().(string), nil)(ctx) }})
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- l.Run(ctx) }()
-	l.stop = sync.OnceValue(func() error { cancel(); return <-done })
+	l.Verified = traffic.StartVerified(t.Context(), load)
 	t.Cleanup(func() {
-		if err := l.stop(); err != nil {
+		if err := l.Stop(); err != nil {
 			t.Error(err)
 		}
 	})
@@ -72,14 +68,8 @@ func startMovingLoad(t *testing.T, uri string) *movingLoad {
 
 func (l *movingLoad) awaitProgress(t *testing.T) {
 	t.Helper()
-	completed := func() (n int) {
-		for _, k := range l.Stats().Kinds {
-			n += k.Count
-		}
-		return n
-	}
-	goal := completed() + 100
-	testkit.Until(t, "I/O continues", func() bool { return completed() >= goal })
+	goal := traffic.Completed(l.Load) + 100
+	testkit.Until(t, "I/O continues", func() bool { return traffic.Completed(l.Load) >= goal })
 }
 
 // Each machine and each link fails while both hosts serve verified I/O. The hosts are told apart by
@@ -132,7 +122,7 @@ func surviveWithTiebreaker(t *testing.T, failure string) {
 	tr.awaitHealthy()
 	for n, l := range loads {
 		l.awaitProgress(t)
-		stopErr := l.stop()
+		stopErr := l.Stop()
 		t.Logf("longest request of v%d: %v", n, l.History().Longest(0, l.History().NowNs()))
 		if n != lost && l.Stats().Reconnects > 0 {
 			t.Errorf("the client on host %d was disconnected", n)
@@ -245,7 +235,7 @@ func TestLongTiebreakerUpgrade(t *testing.T) {
 	tr.awaitHealthy()
 	for _, l := range loads {
 		l.awaitProgress(t)
-		stopErr := l.stop()
+		stopErr := l.Stop()
 		_, err := l.ReadAll(t.Context())
 		if err := errors.Join(stopErr, err, check.Linearizable(t.Context(), l.History())); err != nil {
 			t.Fatal(err)

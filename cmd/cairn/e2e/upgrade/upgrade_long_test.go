@@ -1,7 +1,6 @@
 package upgrade_test
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/meta/state"
@@ -26,18 +26,12 @@ type upgrade struct {
 	old, current string
 	options      map[string][]string // flags of `volume create` for each kind of volume
 	contents     map[string][2]int   // byte values at the beginning of both chunks, by volume or snapshot
-	loads        map[string]*runningLoad
-}
-
-type runningLoad struct {
-	*check.Load
-	cancel context.CancelFunc
-	done   chan error
+	loads        map[string]traffic.Verified
 }
 
 func newUpgrade(t *testing.T, old string) *upgrade {
 	u := &upgrade{Cluster: testkit.NewMachines(t), old: old, current: testkit.Binary(t),
-		options: map[string][]string{"plain": nil}, contents: map[string][2]int{}, loads: map[string]*runningLoad{}}
+		options: map[string][]string{"plain": nil}, contents: map[string][2]int{}, loads: map[string]traffic.Verified{}}
 	u.use(old)
 	return u
 }
@@ -58,11 +52,8 @@ func startRelease(t *testing.T, size int) *upgrade {
 		name := kind + "-busy"
 		u.OK(append([]string{"volume", "create", name, "--size", "128M", "--replicas", fmt.Sprint(u.size)}, options...)...)
 		uri := u.OK("volume", "attach", name, "--host", map[string]string{"plain": "host-1", "secret": fmt.Sprint("host-", min(2, size))}[kind])
-		ctx, cancel := context.WithCancel(t.Context())
-		l := &runningLoad{cancel: cancel, done: make(chan error, 1)}
-		l.Load = check.NewLoad(check.Config{Dial: check.PatientNBD(uri, testkit.Timeout), Seed: 1, Base: 63 << 20, Blocks: 512, Conns: 1, Depth: 4, Rate: 200, Log: t.Logf})
-		go func() { l.done <- l.Run(ctx) }()
-		u.loads[name] = l
+		l := check.NewLoad(check.Config{Dial: check.PatientNBD(uri, testkit.Timeout), Seed: 1, Base: 63 << 20, Blocks: 512, Conns: 1, Depth: 4, Rate: 200, Log: t.Logf})
+		u.loads[name] = traffic.StartVerified(t.Context(), l)
 	}
 	u.settle()
 	return u
@@ -139,20 +130,12 @@ func (u *upgrade) verify(hosts ...string) {
 func (u *upgrade) settle() (version uint32) {
 	u.T.Helper()
 	for name, l := range u.loads {
-		count := func() (sum int) {
-			for _, k := range l.Stats().Kinds {
-				sum += k.Count
-			}
-			return sum
-		}
-		want := count() + 100
+		want := traffic.Completed(l.Load) + 100
 		testkit.Until(u.T, "I/O on "+name+" continues", func() bool {
-			select {
-			case err := <-l.done:
-				u.T.Fatalf("the load on %s has ended: %v", name, err)
-			default:
+			if err := l.Alive(); err != nil {
+				u.T.Fatalf("%s: %v", name, err)
 			}
-			return count() >= want
+			return traffic.Completed(l.Load) >= want
 		})
 	}
 	testkit.Until(u.T, "all replicas are in sync", func() bool {
@@ -192,8 +175,7 @@ func (u *upgrade) finish() {
 	u.T.Helper()
 	hosts := []string{"host-1", "host-2", "host-3"}[:u.size]
 	for name, l := range u.loads {
-		l.cancel()
-		if err := <-l.done; err != nil {
+		if err := l.Stop(); err != nil {
 			u.T.Fatalf("the load on %s: %v", name, err)
 		}
 		for _, host := range hosts {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -54,22 +55,13 @@ func TestVolumeStaysWithLocalHost(t *testing.T) {
 	r.cairn("volume", "rm", "single", "--now")
 
 	l := check.NewLoad(check.Config{Dial: check.NBD(p.attach(v).Uri, nil), Seed: 3, Blocks: 256, Conns: 1, Depth: 4, Log: t.Logf})
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	ran := make(chan error, 1)
-	go func() { ran <- l.Run(ctx) }()
-	ops := func() (sum int) {
-		for _, k := range l.Stats().Kinds {
-			sum += k.Count
-		}
-		return sum
-	}
+	job := traffic.Start(t.Context(), l.Run)
 	served := func(when string, locally bool) {
 		t.Helper()
 		from := l.History().NowNs()
 		r.await("the gateway "+when, func() bool { d := p.look(v); return d.GetState() == "connected" && (d.Host == local) == locally })
-		want := ops() + 200
-		r.await("requests "+when, func() bool { return ops() >= want })
+		want := traffic.Completed(l) + 200
+		r.await("requests "+when, func() bool { return traffic.Completed(l) >= want })
 		t.Logf("%s: longest request %v", when, l.History().Longest(from, l.History().NowNs()).Round(time.Millisecond))
 	}
 	served("at first", true)
@@ -82,8 +74,7 @@ func TestVolumeStaysWithLocalHost(t *testing.T) {
 	served("in maintenance", false)
 	r.cairn("host", "resume", local)
 	served("after the maintenance", true)
-	stop()
-	must(t, <-ran)
+	must(t, job.Stop())
 	for _, k := range l.Stats().Kinds {
 		if k.Unknown+k.Refused > 0 {
 			t.Errorf("%s: %d cut off, %d refused", k.Kind, k.Unknown, k.Refused)
