@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -80,13 +80,13 @@ func (r *round) watched(ctx context.Context, export string, send func() error) e
 		return fmt.Errorf("%w, although only %s has the fault %s, and other hosts have all the data", err, s.host.name, s.name)
 	}
 	r.failedExports = union(r.failedExports, []string{export})
-	for end := time.Now().Add(s.limit + r.patience); err != nil && time.Now().Before(end) && linux.Sleep(ctx, tendEvery) == nil; {
+	return machines.Wait{Every: tendEvery, Timeout: s.limit + r.patience}.Retry(ctx, func() error {
 		if !s.inCommand.Load() {
 			r.endFaultNow("a request to " + export + " has failed: " + err.Error())
 		}
 		err = send()
-	}
-	return err
+		return err
+	})
 }
 
 // needsSickDisk reports whether an export has data on the sick host alone, or had when the step began.

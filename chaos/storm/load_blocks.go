@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/rig/traffic"
-	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // clients runs the blocks load. It is stopped during a full power cut.
@@ -96,10 +96,7 @@ func (c *clients) resume(ctx context.Context) error {
 
 // calm waits until n more operations have completed.
 func (c *clients) calm(ctx context.Context, n int) error {
-	for most := traffic.Completed(c.load) + n; traffic.Completed(c.load) < most; {
-		if err := linux.Sleep(ctx, 25*time.Millisecond); err != nil {
-			return err
-		}
-	}
-	return nil
+	want := traffic.Completed(c.load) + n
+	wait := machines.Wait{Every: 25 * time.Millisecond, Timeout: machines.Forever}
+	return wait.UntilTrue(ctx, "the clients make progress", func() bool { return traffic.Completed(c.load) >= want })
 }

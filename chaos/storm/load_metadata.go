@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/nbd"
 )
@@ -123,19 +124,19 @@ func (c *commands) ask(ctx context.Context, args ...string) (again int, err erro
 }
 
 func (c *commands) asking(ctx context.Context, out *string, args ...string) (again int, err error) {
-	for end := time.Now().Add(commandWait); ; again++ {
+	again = -1
+	err = machines.Wait{Every: 100 * time.Millisecond, Timeout: commandWait}.Retry(ctx, func() (err error) {
+		again++
 		*out, err = c.r.Cairn(ctx, args...)
 		if answered(args, err, again) {
-			return again, nil
+			return nil
 		}
 		if doneBefore(args, err) && !slices.Contains(args, "detach") {
-			return again, fmt.Errorf("a command was rejected as already done: %w", err)
+			return machines.Final(fmt.Errorf("a command was rejected as already done: %w", err))
 		}
-		if time.Now().After(end) || ctx.Err() != nil {
-			return again, fmt.Errorf("a command did not succeed within %v and %d attempts: %w", commandWait, again+1, err)
-		}
-		_ = linux.Sleep(ctx, 100*time.Millisecond)
-	}
+		return fmt.Errorf("a command did not succeed within %v and %d attempts: %w", commandWait, again+1, err)
+	})
+	return again, err
 }
 
 // answered reports whether a command needs no retry. Refusing a resize because the volume would

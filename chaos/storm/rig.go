@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -137,9 +138,9 @@ const electionMost = 5 * time.Second
 
 // MetaLeader returns the metadata leader, waiting for an election if necessary.
 func (r *rig) MetaLeader() (name string, err error) {
-	for end := time.Now().Add(electionMost); ; time.Sleep(100 * time.Millisecond) {
-		if name, err = r.Cluster.MetaLeader(); err == nil || time.Now().After(end) {
-			return name, err
-		}
-	}
+	err = machines.Wait{Every: 100 * time.Millisecond, Timeout: electionMost}.Retry(context.Background(), func() (err error) {
+		name, err = r.Cluster.MetaLeader()
+		return err
+	})
+	return name, err
 }

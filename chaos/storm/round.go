@@ -12,9 +12,9 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/storm/report"
 	"github.com/cairnstore/cairn/chaos/storm/scenario"
-	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // This file runs one round, which has these stages:
@@ -235,10 +235,9 @@ func (p *play) inTurn(ctx context.Context) error {
 // recovered waits until the clients, the guest and the program make progress and all replicas are in sync.
 func (p *play) recovered(ctx context.Context) error {
 	if p.teller != nil {
-		for want := p.teller.acked.Load() + minTrades; p.teller.acked.Load() < want; {
-			if err := linux.Sleep(ctx, lookEvery); err != nil {
-				return err
-			}
+		want, wait := p.teller.acked.Load()+minTrades, machines.Wait{Every: lookEvery, Timeout: machines.Forever}
+		if err := wait.UntilTrue(ctx, "the guest makes progress", func() bool { return p.teller.acked.Load() >= want }); err != nil {
+			return err
 		}
 	}
 	if err := p.clients.calm(ctx, turnOps); err != nil {

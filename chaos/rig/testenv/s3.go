@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // S3 is a real S3 server without buckets. It supports versioning and Object Lock.
@@ -37,29 +39,26 @@ func StartS3(t testing.TB) S3 {
 	var said bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &said, &said
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
+	process, err := machines.StartProcess(cmd)
+	if err != nil {
 		t.Fatal(err)
 	}
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		_ = cmd.Wait() // it is killed
-	}()
 	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // it may have ended
-		if <-ended; t.Failed() {
+		if err := process.Kill(); err != nil {
+			t.Error(err)
+		} else if t.Failed() {
 			t.Logf("the S3 server said: %s", said.String())
 		}
 	})
-	for {
-		if c, err := net.Dial("tcp", addr); err == nil {
-			_ = c.Close() // nothing was sent
-			return s
+	err = machines.Wait{Every: 10 * time.Millisecond, While: process}.Until(t.Context(), "the S3 server listens", func() error {
+		c, err := net.Dial("tcp", addr)
+		if err != nil {
+			return err
 		}
-		select {
-		case <-ended:
-			t.Fatal("the S3 server has ended")
-		case <-time.After(10 * time.Millisecond):
-		}
+		return c.Close()
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
+	return s
 }

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -149,12 +150,11 @@ func (r request) begin(ctx context.Context, in io.Reader) (rest func(context.Con
 // connect dials a host's NBD socket. It returns a function that relays data until either end
 // closes.
 func (r request) connect(ctx context.Context, in io.Reader, out io.Writer) (func(context.Context) error, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialWait)
-	defer cancel()
-	conn, err := net.Dial("unix", r.Node.NBD)
-	for err != nil && linux.Sleep(ctx, lookEvery) == nil {
+	var conn net.Conn
+	err := machines.Wait{Every: lookEvery, Timeout: dialWait}.Retry(ctx, func() (err error) {
 		conn, err = net.Dial("unix", r.Node.NBD)
-	}
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -250,16 +250,12 @@ func (n Node) end(ctx context.Context, sig syscall.Signal) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, endWait)
-	defer cancel()
-	for {
+	return machines.Wait{Every: lookEvery, Timeout: endWait}.Retry(ctx, func() error {
 		if pids, err := n.pids(); err != nil || !slices.Contains(pids, p.Pid) {
-			return err
+			return machines.Final(err)
 		}
-		if linux.Sleep(ctx, lookEvery) != nil {
-			return status.Errorf(status.Timeout, "%s is still running %v after the signal %q; check its log", n.Name, endWait, sig)
-		}
-	}
+		return status.Errorf(status.Timeout, "%s is still running %v after the signal %q; check its log", n.Name, endWait, sig)
+	})
 }
 
 // hold stops the node's process, and returns in again a function that stops any successor. The
