@@ -76,13 +76,8 @@ type Log struct {
 	closed                bool
 }
 
-// Open opens or creates an audit log with the default settings.
-func Open(path string, log *slog.Logger) (*Log, error) {
-	return OpenWith(Config{Path: path, Log: log})
-}
-
-// OpenWith opens or creates an audit log.
-func OpenWith(cfg Config) (_ *Log, err error) {
+// Open opens or creates an audit log.
+func Open(cfg Config) (_ *Log, err error) {
 	cfg.Retention, cfg.MaxBytes = cmp.Or(cfg.Retention, DefaultRetention), cmp.Or(cfg.MaxBytes, DefaultMaxBytes)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	if cfg.now == nil {

@@ -21,7 +21,7 @@ import (
 func TestCheckDetectsModifiedLines(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "audit.log")
 	for range 2 { // across a restart
-		l, err := Open(file, slog.Default())
+		l, err := Open(Config{Path: file, Log: slog.Default()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +57,7 @@ func TestCheckDetectsModifiedLines(t *testing.T) {
 // Every denial is logged. Of the other requests, only changes and users' requests are.
 func TestLogKeepsDenialsAndSkipsRoutineCalls(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "audit.log")
-	l, err := Open(file, slog.Default())
+	l, err := Open(Config{Path: file, Log: slog.Default()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -178,7 +178,7 @@ func newTestLog(t *testing.T, s Settings) *testLog {
 
 func (l *testLog) open(cfg Config) {
 	var err error
-	if l.Log, err = OpenWith(cfg); err != nil {
+	if l.Log, err = Open(cfg); err != nil {
 		l.t.Fatal(err)
 	}
 }
@@ -240,7 +240,7 @@ func (l *testLog) wantTrouble(text string) {
 func TestHungDiskHoldsUpNoRequest(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "audit.log")
-	l, err := Open(file, nil)
+	l, err := Open(Config{Path: file})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 func TestRecentReturnsTheLatestMatchesOfAllChains(t *testing.T) {
-	l, err := Open(filepath.Join(t.TempDir(), File), nil)
+	l, err := Open(Config{Path: filepath.Join(t.TempDir(), File)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,7 @@ func TestAuditCheckpointsDetectTruncation(t *testing.T) {
 	files := map[string]string{}
 	tr := newTrio(t, func(i int, c *Config) {
 		path := filepath.Join(t.TempDir(), "audit.log")
-		l, err := audit.Open(path, quiet())
+		l, err := audit.Open(audit.Config{Path: path, Log: quiet()})
 		if err != nil {
 			t.Fatal(err)
 		}

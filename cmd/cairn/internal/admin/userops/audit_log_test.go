@@ -16,7 +16,7 @@ import (
 // A log is compared together with its rotated predecessor, and missing checkpoints are reported.
 func TestCompareAuditFindsMissingCheckpoints(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "audit.log")
-	l, err := audit.Open(file, slog.New(slog.DiscardHandler))
+	l, err := audit.Open(audit.Config{Path: file, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

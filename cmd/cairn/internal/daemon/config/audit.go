@@ -50,5 +50,5 @@ func (c *Audit) OpenAudit(path string, keys *keyring.Ring, log *slog.Logger) (*a
 	if err != nil {
 		return nil, err
 	}
-	return audit.OpenWith(audit.Config{Path: path, Settings: s, Keys: keys, Log: log})
+	return audit.Open(audit.Config{Path: path, Settings: s, Keys: keys, Log: log})
 }

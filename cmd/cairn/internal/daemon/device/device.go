@@ -111,7 +111,7 @@ func New(cfg Config) (*Service, error) {
 		s.restoring[name] = true
 	}
 	settings := audit.Settings{MaxBytes: audit.MinMaxBytes, Forward: cfg.AuditForward} // the directory is usually in memory
-	if s.audit, err = audit.OpenWith(audit.Config{Path: filepath.Join(cfg.Dir, audit.File), Settings: settings, Log: cfg.Log}); err != nil {
+	if s.audit, err = audit.Open(audit.Config{Path: filepath.Join(cfg.Dir, audit.File), Settings: settings, Log: cfg.Log}); err != nil {
 		return nil, err
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
