@@ -37,13 +37,6 @@ func (r *Repo) newDamage() *Damage {
 	return &Damage{r: r, files: map[string]*fileDamage{}, lists: map[listKey][]Bad{}, recorded: true}
 }
 
-// FindDamage reads every object that the backups need, and records what is damaged.
-func (r *Repo) FindDamage(ctx context.Context, xs []*Index, step func(int64)) (*Damage, error) {
-	d := r.newDamage()
-	_, err := d.readAll(ctx, xs, step)
-	return d, cmp.Or(err, d.record(ctx, xs, func() { step(0) }))
-}
-
 // add returns the error of the first piece, or nil.
 func (d *Damage) add(lost []lostPiece) (first error) {
 	for _, p := range lost {
@@ -103,13 +96,6 @@ func (d *Damage) pieces(ctx context.Context, x *Index, c uint32) ([]piece, error
 		err = d.add([]lostPiece{{piece: x.list(c), why: err}})
 	}
 	return pieces, err
-}
-
-// Affects reports whether a backup needs one of those objects. It reads only lists of pieces, each
-// once, and calls step for each.
-func (d *Damage) Affects(ctx context.Context, x *Index, step func()) (bool, error) {
-	bad, err := d.ranges(ctx, x, step)
-	return len(bad) > 0, err
 }
 
 // ranges returns an entry for each damaged file that each chunk of a backup needs, in order.

@@ -228,10 +228,6 @@ func (r *Repo) String() string { return r.b.String() }
 // Encrypted reports whether the repository is encrypted.
 func (r *Repo) Encrypted() bool { _, ok := r.b.(*encryptedBucket); return ok }
 
-// Overheard reports whether backup data crosses the network in clear text: the repository is
-// unencrypted and on S3 over plain HTTP.
-func (r *Repo) Overheard() bool { s, ok := r.b.(*S3); return ok && s.c.EndpointURL().Scheme == "http" }
-
 // Endpoint returns the URL of the repository's S3 service, or "" for a directory.
 func (r *Repo) Endpoint() string { return EndpointOf(r.raw()) }
 

@@ -207,9 +207,6 @@ func newVM(e *Event) *vm {
 	return v
 }
 
-// Job returns the scheduler's job for an arriving VM, including its locality gains.
-func (e *Event) Job() *placement.Job { return newVM(e).job }
-
 // gains recomputes the VM's locality gains from its current data, with the production function.
 func (v *vm) gains() {
 	chunks := make([]placement.ChunkHeat, 0, len(v.data))
