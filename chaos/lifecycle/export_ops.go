@@ -13,9 +13,9 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 )
 
-// streamMax is the largest volume that is exported to standard output beside a guest. That reads the holes
-// too, so the guest has time to write between the windows.
-const streamMax = 128 << 20
+// streamMax is the largest volume that is exported to standard output beside a guest. An export reads four
+// windows at once, and the next only after it has written the holes before, so the guest has time to write in between.
+const streamMax = 192 << 20
 
 func planExport(r *round, a []string) *command {
 	v, file := r.usable(a[0]), filepath.Join(r.dir, "export.raw")

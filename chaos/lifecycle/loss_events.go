@@ -150,6 +150,7 @@ func recoverOlderReplica(ctx context.Context, r *round, a []string) error {
 			now.allow(offset, kept.at(offset)...)
 		}
 		now[0] = kept.at(0)
+		r.trace("  the diverged replica is discarded")
 		_, err = r.must(ctx, "volume", "recover", name, "--discard-diverged")
 	}
 	if err != nil {

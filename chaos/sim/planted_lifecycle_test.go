@@ -17,7 +17,7 @@ import (
 // lifecycleRounds has the round with sick disks, the script or the name of the script that finds each bug, and what its failure says.
 // The bugs of one map are built into one program, so they must change different files, and not affect each other's rounds.
 var lifecycleRounds = []map[string]struct{ round, says string }{{
-	"750-export-reads-live-volume":   {"cluster 1 1 1 1G\ncreate v1 128M 1 unencrypted\nattach v1 host-1\n" + strings.Repeat("export v1\n", 8), "is not of one instant"},
+	"750-export-reads-live-volume":   {"cluster 1 1 1 1G\ncreate v1 192M 1 unencrypted\nattach v1 host-1\n" + strings.Repeat("export v1\n", 8), "is not of one instant"},
 	"414-compaction-gives-up":        {"3", "does not answer a guest"},
 	"430-backup-builds-on-lost-data": {"1", "after `volume recover`: backup "},
 }, {
