@@ -14,7 +14,7 @@ import (
 func backupOperations() []*operation {
 	aBackup := func(g *generator) string { return g.oneOf(sortedKeys(g.model.backups)...) }
 	return []*operation{
-		{name: "backup", args: []argument{argVolume, argName, "changes|full"}, commands: []string{"volume backup", "volume backup create"}, weight: 6, calls: 16, plan: planBackup,
+		{name: "backup", args: []argument{argVolume, argName, "changes|full|idle"}, commands: []string{"volume backup", "volume backup create"}, weight: 6, calls: 16, plan: planBackup,
 			draw: func(g *generator) []string {
 				return all(g.volume(nil), g.name("b"), g.oneOf("changes", "changes", "changes", "full"))
 			}},
@@ -38,7 +38,7 @@ func planBackup(r *round, a []string) *command {
 	if _, exists := r.model.backups[a[1]]; v == nil || exists {
 		return nil
 	}
-	c := &command{args: r.decrypting("volume", "backup", "create", v.name, r.repository()), volumes: a[:1], promised: !r.seen(a[0]).Parting, busy: true}
+	c := &command{args: r.decrypting("volume", "backup", "create", v.name, r.repository()), volumes: a[:1], promised: !r.seen(a[0]).Parting, busy: a[2] != "idle"}
 	if a[2] == "full" {
 		c.args = append(c.args, "--full")
 	}

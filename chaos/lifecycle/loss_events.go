@@ -82,8 +82,9 @@ func (r *round) writeFirstBlock(ctx context.Context, id string) error {
 	})
 }
 
+// backUpChanges runs without a guest, whose writes would make the backup read a lost block's neighbourhood again.
 func (r *round) backUpChanges(ctx context.Context, id, name string) error {
-	return r.take(ctx, Step{Op: "backup", Args: []string{id, name, "changes"}})
+	return r.take(ctx, Step{Op: "backup", Args: []string{id, name, "idle"}})
 }
 
 // recoverOlderReplica follows "The limit of two replicas" in the manual. A volume is written and backed
