@@ -128,3 +128,18 @@ func TestFlushWithoutSyncIsNoCommit(t *testing.T) {
 		t.Errorf("%d flushes were answered and %d batches synced; guests commit: %v", answered, w.s.durable-durable, w.s.guestsCommit())
 	}
 }
+
+func TestDurableZeroingIsAnsweredAfterItsSync(t *testing.T) {
+	e := newHeldSyncs(t)
+	e.submit(put(1, 0, 1, ids.MakeVersion(1, 4), 4))
+	q := durablePut(5)
+	q.Kind, q.Data, q.Sums = wire.Zero, nil, nil
+	id := e.submit(q)
+	for e.in.got[id] == nil {
+		e.complete(nil)
+	}
+	if mustOK(t, e.in.got[id]).Flags&wire.FlagDurable == 0 {
+		t.Error("the reply lacks FlagDurable")
+	}
+	verify(t, open(t, e.Crash(1, 0), "boot-2"), model{{1, 0}: {wire.EntryZero, q.Version, 0}}, 1, "after the zeroing")
+}

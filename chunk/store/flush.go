@@ -34,7 +34,7 @@ func (s *Store) flush(c *caller, q *wire.Request, out *outbox) error {
 	return nil
 }
 
-// commit replies to a Flush, or to a Write with FlagDurable, once everything staged is durable.
+// commit replies to a Flush, or to a Write or Zero with FlagDurable, once everything staged is durable.
 func (s *Store) commit(c *caller, v *vol, rep *wire.Reply, out *outbox) {
 	s.noteFlush(v)
 	s.durably(c, rep, out)

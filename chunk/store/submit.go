@@ -427,7 +427,7 @@ func (s *Store) change(c *caller, q *wire.Request, out *outbox) error {
 	s.compact.idle = false // the change may have made blocks dead
 	s.defrag.noteRequest(q)
 	rep := &wire.Reply{Kind: q.Kind, ID: q.ID, Flags: s.noteWrite(v, q)}
-	if q.Kind == wire.Write && q.Flags&wire.FlagDurable != 0 {
+	if q.Kind != wire.Install && q.Flags&wire.FlagDurable != 0 {
 		rep.Flags |= wire.FlagDurable
 		s.raiseDurable(v, q.Limit)
 		s.commit(c, v, rep, out)

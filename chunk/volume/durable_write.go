@@ -51,7 +51,7 @@ func (e *Engine) writesDurably(j *job) bool {
 	if e.flush.running {
 		backlog += e.flush.covers
 	}
-	if !wanted || j.zero() || backlog+j.op.Len > commitBytes {
+	if !wanted || j.zero() && !j.op.FUA || backlog+j.op.Len > commitBytes {
 		return false
 	}
 	for _, r := range j.c.replicas {
@@ -63,7 +63,7 @@ func (e *Engine) writesDurably(j *job) bool {
 }
 
 func isDurableWrite(rep *wire.Reply) bool {
-	return rep.Kind == wire.Write && rep.Flags&wire.FlagDurable != 0
+	return (rep.Kind == wire.Write || rep.Kind == wire.Zero) && rep.Flags&wire.FlagDurable != 0
 }
 
 // noteSync handles r's acceptance of the job. A sync also covers the writes that were acknowledged

@@ -15,7 +15,7 @@ const secondChunk = testChunk / ids.BlockSize // its first block
 
 // waitsForDisk reports whether a request waits for the disk.
 func waitsForDisk(q *wire.Request) bool {
-	return q.Kind == wire.Flush && q.Flags&wire.FlagNoSync == 0 || q.Kind == wire.Write && q.Flags&wire.FlagDurable != 0
+	return q.Kind == wire.Flush && q.Flags&wire.FlagNoSync == 0 || (q.Kind == wire.Write || q.Kind == wire.Zero) && q.Flags&wire.FlagDurable != 0
 }
 
 // wide returns a volume with its first chunk on stores 0 to 2, and its second on stores 3 to 5.
@@ -98,6 +98,20 @@ func TestCommitTakesOneRoundTrip(t *testing.T) {
 	}
 	if !w.e.dirty() {
 		t.Error("writes still wait for the disk, although the client has stopped flushing")
+	}
+}
+
+// A store of release 1.2.0 does not sync a zeroing, and says so by its reply.
+func TestZeroingWithFUATakesOneRoundTrip(t *testing.T) {
+	for ignored, want := range map[bool]int{false: 1, true: 2} {
+		w := wide(t)
+		w.commit4K(0, 1)
+		w.stores[2].ignoresSync = ignored
+		w.do(&Op{Kind: OpZero, FUA: true, Len: 16 * ids.BlockSize}, w.ok("zeroing"))
+		if trips := w.roundTrips(); trips != want {
+			t.Errorf("%d round trips, want %d", trips, want)
+		}
+		w.wantDurable(0, 0)
 	}
 }
 

@@ -195,9 +195,10 @@ func (e *Engine) sendJob(j *job, pos int) {
 		}
 		if !j.c.required(pos) {
 			q.Flags = 0
-		} else if j.durable && r.inSync {
-			q.Flags, q.Limit = q.Flags|wire.FlagDurable, e.durable
 		}
+	}
+	if j.durable && r.inSync && j.c.required(pos) {
+		q.Flags, q.Limit = q.Flags|wire.FlagDurable, e.durable
 	}
 	j.sent |= bit
 	j.legs[pos] = leg{sent: e.now}

@@ -177,8 +177,8 @@ const (
 	FlagUnreadable = FlagRepair
 	// FlagDirect makes a Read bypass all caches, to show that the disk has the data.
 	FlagDirect = FlagIntact
-	// FlagDurable makes a Write also a Flush, with the durable version in Limit. The reply has the flag
-	// and the log position.
+	// FlagDurable makes a Write or Zero also a Flush, with the durable version in Limit. The reply has the flag
+	// and the log position. Release 1.2.0 ignores it in a Zero.
 	FlagDurable = FlagRaw
 	// FlagNoSync makes a Flush only deliver the durable version.
 	FlagNoSync = FlagNoData
