@@ -157,13 +157,17 @@ func recoverOlderReplica(ctx context.Context, r *round, a []string) error {
 	if err != nil {
 		return err
 	}
-	if err := r.startHost(ctx); err != nil {
+	r.down, r.stranded, r.admitted = nil, nil, ""
+	if err := r.settle(ctx); err != nil {
+		return err
+	}
+	if err := r.backUpChanges(ctx, id, a[1]); err != nil { // before the guests write again
+		return fmt.Errorf("after `volume recover`: %w", err)
+	}
+	if err := r.resume(ctx); err != nil {
 		return err
 	}
 	if err := r.verify(ctx, id, ""); err != nil {
-		return fmt.Errorf("after `volume recover`: %w", err)
-	}
-	if err := r.backUpChanges(ctx, id, a[1]); err != nil {
 		return fmt.Errorf("after `volume recover`: %w", err)
 	}
 	return nil

@@ -19,7 +19,7 @@ import (
 var lifecycleRounds = []map[string]struct{ round, says string }{{
 	"750-export-reads-live-volume":   {"cluster 1 1 1 1G\ncreate v1 192M 1 unencrypted\nattach v1 host-1\n" + strings.Repeat("export v1\n", 8), "is not of one instant"},
 	"414-compaction-gives-up":        {"3", "does not answer a guest"},
-	"430-backup-builds-on-lost-data": {"1", "after `volume recover`: backup "},
+	"430-backup-builds-on-lost-data": {"cluster 3 1 1 1G\ncreate v1 64M 2 unencrypted\nattach v1 host-1\nwrite v1 1\nrecover v1 b1\n", "after `volume recover`: backup "},
 }, {
 	"700-revert-unnoticed":         {"system-disks-reverted", "is open"},
 	"723-late-replica-overwritten": {"lost-last-second", "have flushed writes that it lacks"},
