@@ -274,6 +274,16 @@ func TestCloneShrinkHidesOrigin(t *testing.T) {
 	}
 }
 
+// The read-back that follows a flatten is paced, and must not yield to the flatten's own copies.
+func TestFlattenIsNoGuest(t *testing.T) {
+	_, w, _ := cloned(t, 5)
+	copied := w.do(&Op{Kind: OpCopy, Off: 0, Len: testSize}, w.ok("copy"))
+	w.until("copied", func() bool { return w.done[copied] == nil })
+	if n := w.e.pace.Piece(w.now, 256); n != 256 {
+		t.Errorf("background work is limited to %d blocks at a time", n)
+	}
+}
+
 // A read that is waiting for an origin continues in the clone when the clone is flattened.
 func TestCloneReadContinuesAfterFlatten(t *testing.T) {
 	_, w, want := cloned(t, 5)

@@ -264,7 +264,9 @@ func (e *Engine) check(j *job) {
 	e.noteUnflushed(j)
 	e.commits.acknowledged = true
 	e.stats.MaxWriteStall = max(e.stats.MaxWriteStall, e.now-j.startedAt)
-	e.pace.Guest(e.now, e.now-j.startedAt)
+	if !j.rewrites() {
+		e.pace.Guest(e.now, e.now-j.startedAt)
+	}
 	e.flushBeforeWriteReply(j)
 	e.finish(j, status.OK)
 }
