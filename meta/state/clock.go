@@ -78,10 +78,8 @@ func (a *apply) setOffset(to int64) {
 	a.now += by
 	a.redate(func(v *pb.Volume, _ bool) {
 		v.PurgeUnixNs, v.UndoUnixNs = shiftDate(v.PurgeUnixNs, by), shiftDate(v.UndoUnixNs, by)
-		for _, l := range rollbackLayers(v) {
-			l.CreatedUnixNs = shiftDate(l.CreatedUnixNs, by)
-		}
 	})
+	a.redateRollbacks(by)
 	a.redateMaintenances(by)
 	for _, t := range Tokens(a.kv) {
 		t.UntilUnixNs += min(by, 0)

@@ -38,6 +38,7 @@ func (a *apply) setRetention(op *pb.SetRetention) (*pb.Result, error) {
 		return nil, err
 	}
 	a.kv.Set(retentionKey, put64(uint64(op.MinimumSeconds)))
+	a.redateRollbacks(0)
 	a.event("minimum undelete period set to %s", time.Duration(keep))
 	return &pb.Result{}, nil
 }

@@ -115,6 +115,23 @@ func listNextExpiry(kv KV, v *pb.Volume) {
 	}
 }
 
+// redateRollbacks moves the dates of all undos, and sets their deadlines again.
+func (a *apply) redateRollbacks(by int64) {
+	var volumes []*pb.Volume
+	EachVolume(a.kv, func(v *pb.Volume) {
+		if len(rollbackLayers(v)) > 0 {
+			volumes = append(volumes, v)
+		}
+	})
+	for _, v := range volumes {
+		for _, l := range rollbackLayers(v) {
+			l.CreatedUnixNs = shiftDate(l.CreatedUnixNs, by)
+		}
+		put(a.kv, key(tVolume, v.Id), v)
+		listNextExpiry(a.kv, v)
+	}
+}
+
 // expireRollbacks stores v, which may be nil, without the snapshots whose time is over.
 func (a *apply) expireRollbacks(v *pb.Volume) {
 	over := slices.DeleteFunc(expiring(a.kv, v), func(l *pb.Layer) bool { return rollbackExpiry(a.kv, l) > a.now })

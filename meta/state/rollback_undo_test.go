@@ -100,6 +100,8 @@ func TestRollbackDisplacesNoUndo(t *testing.T) {
 	if now := rollbackLayers(c.volume("v")); len(now) != len(kept) || now[0].Id != kept[0].Id {
 		t.Errorf("a rollback without an undo leaves %v", now)
 	}
+	c.ok(changeHolds(kept[0].Name, "keep", "")) // it counts already
+	c.ok(changeHolds(kept[0].Name, "", "keep"))
 	c.ok(commandOf(&pb.DeleteSnapshot{Volume: "v", Name: kept[0].Name}))
 	c.ok(cloneOf("v", kept[1].Name, "clone"))
 	c.ok(at(rollback("v", "s"), int64(20*time.Second)))
@@ -108,6 +110,22 @@ func TestRollbackDisplacesNoUndo(t *testing.T) {
 	}
 	c.wantKept(kept[1].Id)
 	c.audit()
+}
+
+func TestUndoFollowsTheClockAndTheMinimum(t *testing.T) {
+	const now, offset = 100 * hour, 48 * hour
+	c := beforeRollback(t, Format)
+	c.tick(now)
+	c.ok(at(commandOf(&pb.SetRetention{MinimumSeconds: 30 * 86400}), now))
+	c.ok(at(rollback("v", "s"), now))
+	c.ok(at(commandOf(&pb.SetRetention{}), now))
+	if due := NextDue(c.kv); due != now+int64(RollbackKeep) {
+		t.Errorf("without a minimum, it is due at %d h", due/hour)
+	}
+	c.raw(times(house(&pb.Housekeeping{OffsetNs: new(int64(offset))}), now+offset, now))
+	if due := NextDue(c.kv); due != now+offset+int64(RollbackKeep) {
+		t.Errorf("after the clock was set forward, it is due at %d h", due/hour)
+	}
 }
 
 // readCounter counts the reads of single keys.

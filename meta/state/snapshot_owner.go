@@ -92,7 +92,8 @@ func (a *apply) updateSnapshot(op *pb.UpdateSnapshot) (*pb.Result, error) {
 		return a.renewExport(v, l, op)
 	}
 	if l.Owner == OwnerRollback && op.Hold != "" && IsUsersHold(op.Hold) { // it becomes the user's
-		if err := a.checkShare(v, "", len(v.Layers)); err != nil {
+		counted := CountSnapshots(v).Undos > ReservedUndos
+		if err := a.checkShare(v, "", len(v.Layers)); err != nil && !counted {
 			return nil, err
 		}
 		l.Owner = ""
