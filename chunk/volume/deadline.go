@@ -151,6 +151,9 @@ func (j *job) peerLatency(pos, copies int) (took time.Duration, ok bool) {
 	for i, r := range j.c.replicas {
 		if i != pos && j.have&(1<<i) != 0 && j.c.backfills[i] == nil && r.readable() {
 			n, took = n+1, max(took, j.legs[i].took())
+			if j.zero() && j.durable && j.synced&(1<<i) == 0 { // release 1.2.0 has left out the sync
+				took = max(took, r.diskLatency)
+			}
 		}
 	}
 	return took, n > 0 && n >= j.c.minInSync(copies)

@@ -254,6 +254,27 @@ func TestFailedDurableWriteCountsAsAFailedFlush(t *testing.T) {
 	}
 }
 
+// Stores of release 1.2.0 answer a zeroing with FUA before they sync.
+func TestStoreThatSyncsAZeroingAloneIsNotSlow(t *testing.T) {
+	w := wide(t)
+	w.stores[1].ignoresSync, w.stores[2].ignoresSync = true, true
+	x := withLatency(w, func(i int, q *wire.Request) time.Duration {
+		if waitsForDisk(q) && (q.Kind == wire.Flush || i == 0) {
+			return 200 * time.Millisecond
+		}
+		return 0
+	})
+	x.run(2*lagWindows*lagWindow, func() bool {
+		if x.idle() {
+			x.do(&Op{Kind: OpZero, FUA: true, Len: ids.BlockSize}, x.ok("zeroing"))
+		}
+		return true
+	})
+	if n := x.e.stats.Excluded; n > 0 {
+		t.Errorf("%d exclusions", n)
+	}
+}
+
 // The journal's durable writes sync two of the data's three stores, whose flushes then take no time.
 func TestStoreThatSyncsAloneIsNotSlow(t *testing.T) {
 	w := wide(t)
