@@ -157,11 +157,16 @@ func recoverOlderReplica(ctx context.Context, r *round, a []string) error {
 	if err != nil {
 		return err
 	}
+	return r.endRecovery(ctx, id, a[1])
+}
+
+// endRecovery ends a recovery whose hosts are all back, and checks the volume and its next backup.
+func (r *round) endRecovery(ctx context.Context, id, backup string) error {
 	r.down, r.stranded, r.admitted = nil, nil, ""
 	if err := r.settle(ctx); err != nil {
 		return err
 	}
-	if err := r.backUpChanges(ctx, id, a[1]); err != nil { // before the guests write again
+	if err := r.backUpChanges(ctx, id, backup); err != nil { // before the guests write again
 		return fmt.Errorf("after `volume recover`: %w", err)
 	}
 	if err := r.resume(ctx); err != nil {
