@@ -274,9 +274,11 @@ func TestCloneShrinkHidesOrigin(t *testing.T) {
 	}
 }
 
-// The read-back that follows a flatten is paced, and must not yield to the flatten's own copies.
+// The read-back that follows a flatten is paced, and must not yield to the flatten's own requests.
 func TestFlattenIsNoGuest(t *testing.T) {
 	_, w, _ := cloned(t, 5)
+	w.do(&Op{Kind: OpRead, Len: testSize, States: make([]byte, testSize/ids.BlockSize)}, w.ok("status"))
+	w.until("described", w.idle)
 	copied := w.do(&Op{Kind: OpCopy, Off: 0, Len: testSize}, w.ok("copy"))
 	w.until("copied", func() bool { return w.done[copied] == nil })
 	if n := w.e.pace.Piece(w.now, 256); n != 256 {

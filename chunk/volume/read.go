@@ -338,7 +338,9 @@ func (e *Engine) answerRead(rd *read) {
 			return
 		}
 	}
-	e.pace.Guest(e.now, e.now-rd.at)
+	if !rd.states() { // flattens, exports and backups ask for those
+		e.pace.Guest(e.now, e.now-rd.at)
+	}
 	e.flushBeforeReadReply(rd)
 	e.cause = cause{legs: &rd.legs, replicas: rd.c.members()}
 	e.partDone(rd.op, status.OK)
