@@ -23,7 +23,7 @@ func (s *Store) restoreIndex(c *recovery) error {
 	if c.damage != "" {
 		return errCheckpoint
 	}
-	return s.forgetReadmitted()
+	return s.forgetAtOnce()
 }
 
 // chooseRoot selects the newest checkpoint, if it may be usable.
@@ -33,12 +33,13 @@ func (c *recovery) chooseRoot() {
 	}
 }
 
-// forgetReadmitted removes the dropped chunks from the index that have returned. Compaction could not tell
-// their records from the new ones. The others are left to Step.
-func (s *Store) forgetReadmitted() error {
+// forgetAtOnce removes the dropped chunks from the index that have returned. Compaction could not tell
+// their records from the new ones. The others are left to Step, unless they could make the store look full.
+func (s *Store) forgetAtOnce() error {
 	var later []*chunk
+	crowded := s.live+s.overwriteReserve() > s.capacity/4*3
 	for _, c := range s.leaving {
-		if !s.back[dropKey{c.v.id, c.id}] && s.chunkOf(c.v.id, c.id, c.layer) == nil {
+		if !crowded && !s.back[dropKey{c.v.id, c.id}] && s.chunkOf(c.v.id, c.id, c.layer) == nil {
 			later = append(later, c)
 			continue
 		}

@@ -240,3 +240,18 @@ func TestNothingBeyondTheCutDescribesTheLog(t *testing.T) {
 		t.Errorf("the head starts at %d, the last segment at %d, and that has %d blocks", c.head.gen, newest.gen, c.tail)
 	}
 }
+
+// The checkpoint still has the dropped chunks. Their space was free before the crash, and guests write at once.
+func TestDroppedDataDoesNotFillAStoreAgainAfterACrash(t *testing.T) {
+	d := formatMem(t)
+	s := open(t, d, testBoot)
+	fillUp(t, s, 1)
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	s = open(t, d, testBoot)
+	mustOK(t, ask(s, dropOf(0)))
+	if u := open(t, d.Crash(1, 0), "boot-2").Usage(); u.LiveBytes != 0 || u.RoomBytes == 0 {
+		t.Errorf("%d of %d bytes are live, and there is room for %d", u.LiveBytes, u.CapacityBytes, u.RoomBytes)
+	}
+}
