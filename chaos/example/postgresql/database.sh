@@ -72,6 +72,8 @@ server)
 	esac
 	as_postgres pg_ctl -D data -s stop
 	cd /
-	umount $root
+	until umount $root 2>/dev/null; do # pg_ctl returns before the server has exited
+		sleep 0.1
+	done
 	;;
 esac
