@@ -55,11 +55,18 @@ func flipBits(t *testing.T, name string, rng *rand.Rand, n int, guestsOnly bool)
 	}
 }
 
-// dataBlocks lists the offsets of a file's allocated blocks. It skips the first 64 KiB, because a
-// store with a damaged identity does not start at all.
+// The layout of a thin store (docs/dev/formats.md).
+const (
+	identityBytes = 64 << 10
+	segmentBytes  = 16 << 20
+	headBytes     = 16 << 10 // at most, in a store with one volume
+)
+
+// dataBlocks lists the offsets of a file's allocated blocks. It skips the identity and the heads of
+// segments, because a store that has lost the former or all of the latter refuses to open.
 func dataBlocks(t *testing.T, f *os.File) (out []int64) {
 	t.Helper()
-	for end := int64(16 * check.BlockBytes); ; {
+	for end := int64(identityBytes); ; {
 		at, err := unix.Seek(int(f.Fd()), end, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
 			return out
@@ -71,7 +78,9 @@ func dataBlocks(t *testing.T, f *os.File) (out []int64) {
 			t.Fatal(err)
 		}
 		for ; at < end; at += check.BlockBytes {
-			out = append(out, at)
+			if (at-identityBytes)%segmentBytes >= headBytes {
+				out = append(out, at)
+			}
 		}
 	}
 }
