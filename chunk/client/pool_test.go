@@ -161,6 +161,41 @@ func TestHungStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
 	}
 }
 
+// A writer seals each new channel, and resends its writes when that is answered. The answer waits for the
+// store's progress, so the writer's own deadlines decide whether it is busy or hung.
+func TestLongSyncAtTheMemoryLimitMakesItsWriterWait(t *testing.T) {
+	noLeak(t)
+	slow, healthy := newHungStore(), newMemStore(false)
+	addr, pool := serveWithLittleMemory(t, slow, healthy), &client.Pool{}
+	good, p := dialIn(t, pool, addr)
+	l, q := dialIn(t, pool, addr)
+	p.want(t, "up 1")
+	q.want(t, "up 1")
+	write(t, good, p, 1, healthy.id, 0, 1)
+	l.Send(1, slow.largeReads()[:3])
+	q.want(t, "down 1: the server closed the channel")
+	q.want(t, "up 2")
+	first, _ := slow.next(t), slow.next(t)
+
+	var sealed atomic.Bool
+	var replied sync.WaitGroup
+	replied.Add(1)
+	q.expect(7, func(*wire.Reply) { sealed.Store(true); replied.Done() })
+	l.Send(2, []*wire.Request{{Kind: wire.Seal, ID: 7, Store: slow.id}})
+	seal := slow.next(t)
+	seal.sink.Replies([]*wire.Reply{{Kind: wire.Seal, ID: seal.id}})
+	for range 2 { // the first reply could be delivered before one that has arrived with it
+		write(t, good, p, 1, healthy.id, 0, 1)
+	}
+	if sealed.Load() {
+		t.Fatal("the writer is told to resend while the store is stuck, and will never see a request time out")
+	}
+	first.sink.Replies([]*wire.Reply{{Kind: wire.Read, ID: first.id}})
+	if wait(t, &replied); len(p.events)+len(q.events) > 0 {
+		t.Errorf("%d events on the healthy link, and %d on the other", len(p.events), len(q.events))
+	}
+}
+
 // busyStore is a hungStore whose disk works. It reports each look at that disk.
 type busyStore struct {
 	*hungStore

@@ -13,10 +13,11 @@ import (
 )
 
 // At the server's limit of memory, a connection's reader waits for a store's reply, and so do the requests for
-// other stores behind it. It gives the store up only if that hangs.
+// other stores behind it. If that takes long, it ends the store's channel, and the writer keeps its requests.
+// The writer seals a new channel and then resends them, so the reply to that seal waits for the store's progress.
 const (
 	lookEvery = 100 * time.Millisecond // at the store; each look also shows the client that the server is alive
-	// stuckAfter is the age of a disk operation that counts as a hang if the connection serves other stores.
+	// stuckAfter is the age of a disk operation that ends a channel if the connection serves other stores.
 	// Gateways would exclude the replicas that wait behind it after a second.
 	stuckAfter = 500 * time.Millisecond
 	hungAfter  = 30 * time.Second // otherwise, as in `cairn status`; also for a store that is silent without such an operation
@@ -35,6 +36,24 @@ type lane struct {
 	// guarded by conn.mu
 	used  int           // cost of the outstanding requests, of all its channels
 	moved time.Duration // the last reply, or the admission that ended an idle time; since the server's start
+
+	stuck   bool        // a channel was ended, and the store has since replied to nothing but seals
+	sealing bool        // a seal that was admitted beyond the limit is outstanding
+	sealed  *wire.Reply // the last reply to a seal while it is stuck, not sent yet
+}
+
+// postpone keeps the reply to a seal while the store is stuck. The writer's deadlines then tell a busy
+// store from a hung one, as for any request. It returns an earlier reply that is due now, if any.
+func (l *lane) postpone(r *wire.Reply) (kept bool, due *wire.Reply) {
+	if r.Kind == wire.Seal {
+		l.sealing = false
+		if kept = l.stuck && l.used > 0; kept {
+			due, l.sealed = l.sealed, r
+			return true, due
+		}
+	}
+	due, l.sealed, l.stuck = l.sealed, nil, false
+	return false, due
 }
 
 // channelSink receives the replies for a channel. Stores tell connections apart by comparing their sinks.
@@ -96,7 +115,9 @@ func (c *conn) admit(l *lane, q *wire.Request) (admitted bool, err error) {
 func (c *conn) tryAdmit(l *lane, q *wire.Request, cost int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.fits(l, cost) {
+	if q.Kind == wire.Seal && l.stuck && !l.sealing && cost <= maxGreeting {
+		l.sealing = true
+	} else if !c.fits(l, cost) {
 		return false
 	}
 	c.slot(l, q, cost)
@@ -110,6 +131,7 @@ func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
 		if !c.channels {
 			c.freed.Wait()
 		} else if time.Since(c.s.start)-l.moved >= lookEvery && !c.keepWaiting(l) {
+			l.stuck = l.used > 0
 			return errStuck
 		} else if c.why == nil && !c.fits(l, cost) {
 			c.awaitReply(lookEvery)
@@ -192,6 +214,13 @@ func (c *conn) Replies(rs []*wire.Reply) {
 		s.lane.used, s.lane.moved = s.lane.used-s.cost, now
 		c.s.used.Add(-int64(s.cost))
 		r.ID, r.Took = s.id, uint64((now - s.at).Microseconds()) // time in the store's queue and disk
+		kept, due := s.lane.postpone(r)
+		if due != nil {
+			c.out.Replies(due)
+		}
+		if kept {
+			continue
+		}
 		if c.out.Replies(r); r.Pooled {
 			buffers.Put(r.Data)
 		}
