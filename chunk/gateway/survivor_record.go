@@ -63,6 +63,22 @@ func (g *Gateway) SaveBindings() {
 	g.survivors.saveIf(true)
 }
 
+// RecordGeneration returns the generation of the last process's record, and whether the machine has rebooted since.
+func (g *Gateway) RecordGeneration() (generation uint64, rebooted bool) {
+	return g.survivors.loaded, !g.survivors.sameBoot
+}
+
+// AdvanceRecord saves the record under a new generation. The clock keeps that above those which a revert has discarded.
+func (g *Gateway) AdvanceRecord(timeout time.Duration) (generation uint64, err error) {
+	s := &g.survivors
+	s.mu.Lock()
+	generation = max(s.generation+1, uint64(max(time.Now().UnixMicro(), 0)))
+	s.generation = generation
+	s.saveIf(true)
+	s.mu.Unlock()
+	return generation, g.CheckSaved(timeout)
+}
+
 // survivors holds a survival by volume name, until the volume is detached.
 type survivors struct {
 	path, boot string
@@ -72,6 +88,8 @@ type survivors struct {
 	inherited  map[string]bool // survivorFile.Lost of the previous process, if there was no reboot since
 	unreadable bool            // that file could not be read, so any volume may have a client
 	dropped    time.Time       // when it was written, if it had no bindings
+	loaded     uint64          // its generation
+	sameBoot   bool            // it is from this boot
 	marked     bool            // the file of keptSuffix exists; only load and save use this
 
 	mu      sync.Mutex // guards the fields below
@@ -82,6 +100,8 @@ type survivors struct {
 	failed  bool                   // the last save has failed
 	busy    bool                   // save is running
 	saving  chan struct{}          // closed when the save of the last change has ended; nil before the first
+
+	generation uint64
 }
 
 // keptSuffix names an empty file beside the record, which tells a vanished record from one that was never saved.
@@ -95,7 +115,8 @@ type survivorFile struct {
 	Epochs  map[string]clientEpoch `json:"epochs,omitempty"`
 	Flushed map[string]clientEpoch `json:"flushed,omitempty"`
 
-	Bindings Bindings `json:"bindings,omitempty"` // read even after a reboot, which remote clients outlive
+	Bindings   Bindings `json:"bindings,omitempty"` // read even after a reboot, which remote clients outlive
+	Generation uint64   `json:"generation,omitempty"`
 }
 
 // clientEpoch is the last epoch of a volume on this host that may have had a client.
@@ -146,7 +167,8 @@ func (s *survivors) read() (lost map[string]bool, err error) {
 		}
 	}
 	maps.Copy(s.flushed, f.Flushed)
-	if f.Boot == s.boot {
+	s.loaded, s.generation = f.Generation, f.Generation
+	if s.sameBoot = f.Boot == s.boot; s.sameBoot {
 		maps.Copy(s.epochs, f.Epochs)
 		return f.Lost, nil
 	}
@@ -291,7 +313,7 @@ func (s *survivors) unsaved() (*survivorFile, chan struct{}) {
 		return nil, nil
 	}
 	s.changed = false
-	f := &survivorFile{s.boot, map[string]bool{}, maps.Clone(s.epochs), maps.Clone(s.flushed), s.bindings}
+	f := &survivorFile{s.boot, map[string]bool{}, maps.Clone(s.epochs), maps.Clone(s.flushed), s.bindings, s.generation}
 	for name, who := range s.byName {
 		if who != localSurvivor {
 			f.Lost[name] = who == affectedSurvivor

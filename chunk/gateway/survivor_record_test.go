@@ -20,7 +20,7 @@ func TestSurvivorFileOfVersion1(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "survivors.json")
 	boot, err := linux.BootID()
 	stored := `{"boot":"` + boot + `","lost":{"a":true,"b":false},
-		"epochs":{"a":{"volume":1,"epoch":2},"c":{"volume":3,"epoch":0,"recovery":4}},"flushed":{"c":{"volume":3,"epoch":5}}}`
+		"epochs":{"a":{"volume":1,"epoch":2},"c":{"volume":3,"epoch":0,"recovery":4}},"flushed":{"c":{"volume":3,"epoch":5}},"generation":6}`
 	if err := errors.Join(err, os.WriteFile(path, []byte(stored), 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -33,6 +33,9 @@ func TestSurvivorFileOfVersion1(t *testing.T) {
 	}
 	if !maps.Equal(s.flushed, map[string]clientEpoch{"c": {3, 5, 0}}) {
 		t.Error(s.flushed)
+	}
+	if s.loaded != 6 || !s.sameBoot {
+		t.Error(s.loaded, s.sameBoot)
 	}
 }
 

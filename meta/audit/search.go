@@ -159,7 +159,7 @@ func (e Entry) Matches(q *pb.AuditSearch) bool {
 }
 
 // upkeep lists the frequent requests with which machines keep the cluster running.
-var upkeep = setOf(`update_task report_run allocate charge_chunks change_members move_chunks dropped_copies mark_stores keep_layer
+var upkeep = setOf(`update_task report_run allocate charge_chunks change_members move_chunks dropped_copies mark_stores mark_clients keep_layer
 	prune_layer lend_volume begin_epoch record_key_use Refuse ChangeKey`)
 
 // machinesOwn reports whether an entry is of a call that no user has asked for. Users too call with a

@@ -68,7 +68,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 		t.pace(kv, req, rep, held, now)
 		rep.Unclaimed = t.unclaimed.find(kv, req, held, t.cfg.Today(now))
 		rep.Wishes = t.relocations.hints(kv, held, rep.Maintain)
-		rep.StateVersion = state.FormatOf(kv)
+		rep.StateVersion, rep.MarkClients = state.FormatOf(kv), state.ClientsInDoubt(kv, req.Host)
 		rep.Vms, rep.PendingVms, rep.BatchCpuMillis = vmsToDo(kv, req.Host)
 		rep.Tasks, rep.VmDisposals = state.TasksOn(kv, req.Host), state.VMDisposals(kv)
 		rep.QuantumMs = state.PlacementOf(kv).QuantumMs

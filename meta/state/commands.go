@@ -47,6 +47,7 @@ var commands = []command{
 	row[*pb.MaintainHost]{since: 6, handler: (*apply).maintainHost},
 	row[*pb.RemoveHost]{since: 1, handler: (*apply).removeHost},
 	row[*pb.BeginEpoch]{since: 6, flags: anyHost, handler: (*apply).beginEpoch},
+	row[*pb.MarkClients]{since: RevertFormat, flags: quiet, handler: (*apply).markClients, host: hostScope.markClients},
 	row[*pb.LoseHost]{since: 6, handler: (*apply).loseHost},
 	row[*pb.NameWitnesses]{since: 6, handler: (*apply).nameWitnesses},
 	row[*pb.LoseWitnesses]{since: 6, handler: (*apply).loseWitnesses},

@@ -67,6 +67,13 @@ func (h hostScope) markStores(op *pb.MarkStores) error {
 	return nil
 }
 
+func (h hostScope) markClients(op *pb.MarkClients) error {
+	if op.Host != h.host {
+		return status.Errorf(status.Permission, "host %s cannot speak for the clients of host %q", h.host, op.Host)
+	}
+	return nil
+}
+
 // holds refuses a command about a volume that another host holds. The error is Fenced, as for an
 // epoch that has ended.
 func (h hostScope) holds(op epochOp) error {

@@ -121,6 +121,7 @@ func (a *apply) beginRestored(random uint64) {
 		}
 	}
 	a.settleEras()
+	a.doubtClients(0)
 	a.pauseTasks(random)
 	a.voidLoginTokens()
 	a.event("metadata restored from a backup: volumes are closed until you trust them")

@@ -83,6 +83,7 @@ func (a *apply) closeAfterRevert(lostEras []uint64, lastChunk uint64) {
 	for _, id := range a.purgedAfter(fork.Id) {
 		a.markLost(id-1, id)
 	}
+	a.doubtClients(ClientsLost)
 	beginEra(a.kv, a.cmd, slices.Max(append(lostEras, 0)))
 	a.kv.Set(restoredKey, put64(0))
 	a.beginRestored(max(a.cmd.LeaderRun^uint64(a.told), 1))

@@ -135,23 +135,39 @@ func (c *conn) peer() (peer, error) {
 // unknownClients is the entry that stands for the remote clients of a record that was lost.
 var unknownClients = clientExport{Client: peer{Name: "unknown"}}
 
-// Lose notes that the last process's record cannot be read. Remote clients are refused until Forget.
+// Lose notes that the record may lack remote clients. Those that are not connected are refused until Forget.
 func (b *Bindings) Lose() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.all = map[clientExport]*bound{unknownClients: {clientExport: unknownClients}}
+	b.update(func() bool {
+		b.all[unknownClients] = &bound{clientExport: unknownClients}
+		return true
+	})
 }
 
-func (b *Bindings) of(who clientExport, remote bool) (ids.Binding, error) {
+// Lost returns the refusal that Lose causes, or nil.
+func (b *Bindings) Lost() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if e := b.all[who]; e != nil {
-		return e.Binding, nil
+	return b.lost()
+}
+
+func (b *Bindings) lost() error {
+	if b.all[unknownClients] == nil {
+		return nil
 	}
-	if remote && b.all[unknownClients] != nil {
-		return ids.Binding{}, status.Errorf(status.Permission, "the record of which client had which volume is lost: stop all TCP clients of this host%s", b.Hint)
+	return status.Errorf(status.Permission, "the record of which client had which volume is lost or outdated: stop all TCP clients of this host%s", b.Hint)
+}
+
+func (b *Bindings) of(who clientExport, remote bool) (was ids.Binding, err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	e := b.all[who]
+	if e != nil {
+		was = e.Binding
 	}
-	return ids.Binding{}, nil
+	if remote && (e == nil || e.conns == 0) {
+		err = b.lost()
+	}
+	return was, err
 }
 
 // update calls change with the lock held, and then Changed if it returns true.
@@ -194,9 +210,14 @@ func (b *Bindings) open(who clientExport, now ids.Binding, writable, remote bool
 	if b.AwaitSaved != nil {
 		err = b.AwaitSaved(unsaved && remote)
 	}
+	if err != nil {
+		err = fmt.Errorf("a new client is refused, because after a restart it could reconnect to another volume of the same name: %w", err)
+	} else if remote {
+		err = b.Lost() // AwaitSaved may have found that out
+	}
 	if err != nil && unsaved {
 		b.close(e, standIn, true, false)
-		return nil, fmt.Errorf("a new client is refused, because after a restart it could reconnect to another volume of the same name: %w", err)
+		return nil, err
 	}
 	b.update(func() bool { e.unsaved = false; return false })
 	return func(byClient, wrote bool) { b.close(e, standIn, byClient, wrote) }, nil

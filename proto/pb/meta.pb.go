@@ -271,7 +271,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81, 0}
 }
 
 type StoreUsage_Condition int32
@@ -326,7 +326,7 @@ func (x StoreUsage_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StoreUsage_Condition.Descriptor instead.
 func (StoreUsage_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113, 0}
 }
 
 type Store struct {
@@ -3697,6 +3697,7 @@ type Command struct {
 	//	*Command_SignOn
 	//	*Command_RecordRequest
 	//	*Command_LockObject
+	//	*Command_MarkClients
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4692,6 +4693,15 @@ func (x *Command) GetLockObject() *LockObject {
 	return nil
 }
 
+func (x *Command) GetMarkClients() *MarkClients {
+	if x != nil {
+		if x, ok := x.Op.(*Command_MarkClients); ok {
+			return x.MarkClients
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -5076,6 +5086,10 @@ type Command_LockObject struct {
 	LockObject *LockObject `protobuf:"bytes,3401,opt,name=lock_object,json=lockObject,proto3,oneof"`
 }
 
+type Command_MarkClients struct {
+	MarkClients *MarkClients `protobuf:"bytes,4701,opt,name=mark_clients,json=markClients,proto3,oneof"`
+}
+
 func (*Command_OpenSession) isCommand_Op() {}
 
 func (*Command_RegisterHost) isCommand_Op() {}
@@ -5265,6 +5279,8 @@ func (*Command_SignOn) isCommand_Op() {}
 func (*Command_RecordRequest) isCommand_Op() {}
 
 func (*Command_LockObject) isCommand_Op() {}
+
+func (*Command_MarkClients) isCommand_Op() {}
 
 // LoseWitnesses declares witnesses permanently dead. A group in which they are the majority no
 // longer votes.
@@ -7980,6 +7996,76 @@ func (x *MarkStores) GetMarks() []*StoreMark {
 	return nil
 }
 
+// MarkClients stores the generation of a host's record of its NBD clients. It gets CONFLICT if that record
+// may lack a client: see meta/state/client_marks.go.
+type MarkClients struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Known         uint64                 `protobuf:"varint,3,opt,name=known,proto3" json:"known,omitempty"`       // the highest generation that the record descends from
+	Rebooted      bool                   `protobuf:"varint,4,opt,name=rebooted,proto3" json:"rebooted,omitempty"` // the record is from an earlier boot, and has not been checked since
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MarkClients) Reset() {
+	*x = MarkClients{}
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MarkClients) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MarkClients) ProtoMessage() {}
+
+func (x *MarkClients) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MarkClients.ProtoReflect.Descriptor instead.
+func (*MarkClients) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *MarkClients) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *MarkClients) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *MarkClients) GetKnown() uint64 {
+	if x != nil {
+		return x.Known
+	}
+	return 0
+}
+
+func (x *MarkClients) GetRebooted() bool {
+	if x != nil {
+		return x.Rebooted
+	}
+	return false
+}
+
 type CreateVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -7999,7 +8085,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8011,7 +8097,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8024,7 +8110,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -8115,7 +8201,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8127,7 +8213,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8140,7 +8226,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -8167,7 +8253,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8179,7 +8265,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8192,7 +8278,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -8219,7 +8305,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8231,7 +8317,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8244,7 +8330,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -8275,7 +8361,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8287,7 +8373,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8300,7 +8386,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -8348,7 +8434,7 @@ type SetRetention struct {
 
 func (x *SetRetention) Reset() {
 	*x = SetRetention{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8360,7 +8446,7 @@ func (x *SetRetention) String() string {
 func (*SetRetention) ProtoMessage() {}
 
 func (x *SetRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8373,7 +8459,7 @@ func (x *SetRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetention.ProtoReflect.Descriptor instead.
 func (*SetRetention) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetRetention) GetMinimumSeconds() int64 {
@@ -8407,7 +8493,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8419,7 +8505,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8432,7 +8518,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Attach) GetVolume() string {
@@ -8551,7 +8637,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8563,7 +8649,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8576,7 +8662,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -8615,7 +8701,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8627,7 +8713,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8640,7 +8726,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -8738,7 +8824,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8750,7 +8836,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8763,7 +8849,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -8833,7 +8919,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8845,7 +8931,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8858,7 +8944,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -8929,7 +9015,7 @@ type StoreContents struct {
 
 func (x *StoreContents) Reset() {
 	*x = StoreContents{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8941,7 +9027,7 @@ func (x *StoreContents) String() string {
 func (*StoreContents) ProtoMessage() {}
 
 func (x *StoreContents) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8954,7 +9040,7 @@ func (x *StoreContents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreContents.ProtoReflect.Descriptor instead.
 func (*StoreContents) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *StoreContents) GetStore() []byte {
@@ -8990,7 +9076,7 @@ type StoredChunk struct {
 
 func (x *StoredChunk) Reset() {
 	*x = StoredChunk{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9002,7 +9088,7 @@ func (x *StoredChunk) String() string {
 func (*StoredChunk) ProtoMessage() {}
 
 func (x *StoredChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9015,7 +9101,7 @@ func (x *StoredChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredChunk.ProtoReflect.Descriptor instead.
 func (*StoredChunk) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *StoredChunk) GetVolumeId() uint64 {
@@ -9061,7 +9147,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9073,7 +9159,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9086,7 +9172,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -9135,7 +9221,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9147,7 +9233,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9160,7 +9246,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -9189,7 +9275,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9201,7 +9287,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9214,7 +9300,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -9250,7 +9336,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9262,7 +9348,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9275,7 +9361,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -9308,7 +9394,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9320,7 +9406,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9333,7 +9419,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -9394,7 +9480,7 @@ type ChargeChunks struct {
 
 func (x *ChargeChunks) Reset() {
 	*x = ChargeChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9406,7 +9492,7 @@ func (x *ChargeChunks) String() string {
 func (*ChargeChunks) ProtoMessage() {}
 
 func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9419,7 +9505,7 @@ func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
 func (*ChargeChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ChargeChunks) GetVolumeId() uint64 {
@@ -9484,7 +9570,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9496,7 +9582,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9509,7 +9595,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -9607,7 +9693,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9619,7 +9705,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9632,7 +9718,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -9653,7 +9739,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9665,7 +9751,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9678,7 +9764,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -9715,7 +9801,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9727,7 +9813,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9740,7 +9826,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -9777,7 +9863,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9789,7 +9875,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9802,7 +9888,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -9847,7 +9933,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9859,7 +9945,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9872,7 +9958,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -9914,7 +10000,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9926,7 +10012,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9939,7 +10025,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -9968,7 +10054,7 @@ type InPlaceResult struct {
 
 func (x *InPlaceResult) Reset() {
 	*x = InPlaceResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9980,7 +10066,7 @@ func (x *InPlaceResult) String() string {
 func (*InPlaceResult) ProtoMessage() {}
 
 func (x *InPlaceResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9993,7 +10079,7 @@ func (x *InPlaceResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InPlaceResult.ProtoReflect.Descriptor instead.
 func (*InPlaceResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *InPlaceResult) GetBackups() map[uint64]string {
@@ -10031,7 +10117,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10043,7 +10129,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10056,7 +10142,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -10110,7 +10196,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10122,7 +10208,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10135,7 +10221,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -10191,7 +10277,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10203,7 +10289,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10216,7 +10302,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -10265,7 +10351,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10277,7 +10363,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10290,7 +10376,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -10472,7 +10558,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10484,7 +10570,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10497,7 +10583,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -10572,7 +10658,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10584,7 +10670,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10597,7 +10683,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -11112,7 +11198,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11124,7 +11210,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11137,7 +11223,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -11164,7 +11250,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11176,7 +11262,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11189,7 +11275,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -11210,7 +11296,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11222,7 +11308,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11235,7 +11321,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -11271,7 +11357,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11283,7 +11369,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11296,7 +11382,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -11373,7 +11459,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11385,7 +11471,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11398,7 +11484,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -11727,7 +11813,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11739,7 +11825,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11752,7 +11838,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -11784,7 +11870,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11796,7 +11882,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11809,7 +11895,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -11851,7 +11937,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11863,7 +11949,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11876,7 +11962,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -11906,7 +11992,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11918,7 +12004,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11931,7 +12017,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -11997,7 +12083,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12009,7 +12095,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12022,7 +12108,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -12229,7 +12315,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12241,7 +12327,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12254,7 +12340,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -12321,7 +12407,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12333,7 +12419,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12346,7 +12432,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -12409,7 +12495,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12421,7 +12507,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12434,7 +12520,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -12471,7 +12557,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12483,7 +12569,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12496,7 +12582,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -12556,7 +12642,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12568,7 +12654,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12581,7 +12667,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -12741,7 +12827,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12753,7 +12839,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12766,7 +12852,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -12790,7 +12876,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12802,7 +12888,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12815,7 +12901,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -12887,13 +12973,14 @@ type RenewReply struct {
 	Paces          *Paces                 `protobuf:"bytes,2400,opt,name=paces,proto3" json:"paces,omitempty"`
 	PendingVms     []*VM                  `protobuf:"bytes,2500,rep,name=pending_vms,json=pendingVms,proto3" json:"pending_vms,omitempty"`        // those of the host with a pending start or stop, and no step
 	StateVersion   uint32                 `protobuf:"varint,2501,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"` // in use; 0 from an older leader
+	MarkClients    bool                   `protobuf:"varint,4701,opt,name=mark_clients,json=markClients,proto3" json:"mark_clients,omitempty"`    // a restore or a revert has voided the host's last MarkClients
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12905,7 +12992,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12918,7 +13005,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -13096,6 +13183,13 @@ func (x *RenewReply) GetStateVersion() uint32 {
 	return 0
 }
 
+func (x *RenewReply) GetMarkClients() bool {
+	if x != nil {
+		return x.MarkClients
+	}
+	return false
+}
+
 type NodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TermOnly      bool                   `protobuf:"varint,1,opt,name=term_only,json=termOnly,proto3" json:"term_only,omitempty"` // only id and voting_term are requested
@@ -13109,7 +13203,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13121,7 +13215,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13134,7 +13228,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -13228,7 +13322,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13240,7 +13334,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13253,7 +13347,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *NodeReply) GetId() string {
@@ -13605,7 +13699,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13617,7 +13711,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13630,7 +13724,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *Retry) GetKind() string {
@@ -13678,7 +13772,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13690,7 +13784,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13703,7 +13797,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *Work) GetWhat() string {
@@ -13772,7 +13866,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13784,7 +13878,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13797,7 +13891,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -13828,7 +13922,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13840,7 +13934,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13853,7 +13947,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -14007,7 +14101,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14019,7 +14113,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14032,7 +14126,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -14076,7 +14170,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14088,7 +14182,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14101,7 +14195,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -14143,7 +14237,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14155,7 +14249,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14168,7 +14262,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -14203,7 +14297,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14215,7 +14309,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14228,7 +14322,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -14260,7 +14354,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14272,7 +14366,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14285,7 +14379,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
 }
 
 type ElectRequest struct {
@@ -14297,7 +14391,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[132]
+	mi := &file_proto_pb_meta_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14309,7 +14403,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[132]
+	mi := &file_proto_pb_meta_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14322,7 +14416,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -14344,7 +14438,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[133]
+	mi := &file_proto_pb_meta_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14356,7 +14450,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[133]
+	mi := &file_proto_pb_meta_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14369,7 +14463,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{133}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -14410,7 +14504,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[134]
+	mi := &file_proto_pb_meta_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14422,7 +14516,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[134]
+	mi := &file_proto_pb_meta_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14435,7 +14529,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{134}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -14464,7 +14558,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[135]
+	mi := &file_proto_pb_meta_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14476,7 +14570,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[135]
+	mi := &file_proto_pb_meta_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14489,7 +14583,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{135}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -14529,7 +14623,7 @@ type Layouts_Set struct {
 
 func (x *Layouts_Set) Reset() {
 	*x = Layouts_Set{}
-	mi := &file_proto_pb_meta_proto_msgTypes[141]
+	mi := &file_proto_pb_meta_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14541,7 +14635,7 @@ func (x *Layouts_Set) String() string {
 func (*Layouts_Set) ProtoMessage() {}
 
 func (x *Layouts_Set) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[141]
+	mi := &file_proto_pb_meta_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14958,7 +15052,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xc28\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x889\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -15189,7 +15283,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06\x02\x03\x04\x05\x06\bH\x00R\rrecordRequest\x12C\n" +
 	"\vlock_object\x18\xc9\x1a \x01(\v2\x14.cairn.v1.LockObjectB\t\x82\xf1\x1b\x05\n" +
 	"\x03\x03\x04\x06H\x00R\n" +
-	"lockObjectB\x04\n" +
+	"lockObject\x12D\n" +
+	"\fmark_clients\x18\xdd$ \x01(\v2\x15.cairn.v1.MarkClientsB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\vmarkClientsB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\"W\n" +
@@ -15429,7 +15525,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"7\n" +
 	"\n" +
 	"MarkStores\x12)\n" +
-	"\x05marks\x18\x01 \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\"\x9d\x03\n" +
+	"\x05marks\x18\x01 \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\"s\n" +
+	"\vMarkClients\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\x12\x14\n" +
+	"\x05known\x18\x03 \x01(\x04R\x05known\x12\x1a\n" +
+	"\brebooted\x18\x04 \x01(\bR\brebooted\"\x9d\x03\n" +
 	"\fCreateVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -15943,7 +16046,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04cpus\x18\x03 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x04 \x01(\x04R\vmemoryBytes\x12\x15\n" +
 	"\x05state\x18\xc4\x13 \x01(\tR\x05state\x12\x19\n" +
-	"\atrouble\x18\xc5\x13 \x01(\tR\atrouble\"\xf2\x06\n" +
+	"\atrouble\x18\xc5\x13 \x01(\tR\atrouble\"\x96\a\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -15972,7 +16075,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05paces\x18\xe0\x12 \x01(\v2\x0f.cairn.v1.PacesR\x05paces\x12.\n" +
 	"\vpending_vms\x18\xc4\x13 \x03(\v2\f.cairn.v1.VMR\n" +
 	"pendingVms\x12$\n" +
-	"\rstate_version\x18\xc5\x13 \x01(\rR\fstateVersion\"\x9b\x01\n" +
+	"\rstate_version\x18\xc5\x13 \x01(\rR\fstateVersion\x12\"\n" +
+	"\fmark_clients\x18\xdd$ \x01(\bR\vmarkClients\"\x9b\x01\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
@@ -16153,7 +16257,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 148)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 149)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Repair)(0),     // 1: cairn.v1.VolumeHealth.Repair
@@ -16230,241 +16334,242 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*StoreRuns)(nil),            // 72: cairn.v1.StoreRuns
 	(*StoreMark)(nil),            // 73: cairn.v1.StoreMark
 	(*MarkStores)(nil),           // 74: cairn.v1.MarkStores
-	(*CreateVolume)(nil),         // 75: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),        // 76: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),         // 77: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),         // 78: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),         // 79: cairn.v1.DeleteVolume
-	(*SetRetention)(nil),         // 80: cairn.v1.SetRetention
-	(*Attach)(nil),               // 81: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 82: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 83: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 84: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 85: cairn.v1.ChunkMove
-	(*StoreContents)(nil),        // 86: cairn.v1.StoreContents
-	(*StoredChunk)(nil),          // 87: cairn.v1.StoredChunk
-	(*MoveChunks)(nil),           // 88: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 89: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 90: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 91: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 92: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 93: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 94: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 95: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 96: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 97: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 98: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 99: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 100: cairn.v1.DeleteVMSnapshot
-	(*InPlaceResult)(nil),        // 101: cairn.v1.InPlaceResult
-	(*RollbackVM)(nil),           // 102: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 103: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 104: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 105: cairn.v1.Result
-	(*MemberResult)(nil),         // 106: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 107: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 108: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 109: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 110: cairn.v1.Events
-	(*PlaceVM)(nil),              // 111: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 112: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 113: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 114: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 115: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 116: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 117: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 118: cairn.v1.StoreState
-	(*HostState)(nil),            // 119: cairn.v1.HostState
-	(*Lease)(nil),                // 120: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 121: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 122: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 123: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 124: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 125: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 126: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 127: cairn.v1.NodeReply
-	(*Retry)(nil),                // 128: cairn.v1.Retry
-	(*Work)(nil),                 // 129: cairn.v1.Work
-	(*WatchRequest)(nil),         // 130: cairn.v1.WatchRequest
-	(*Change)(nil),               // 131: cairn.v1.Change
-	(*WatchReply)(nil),           // 132: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 133: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 134: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 135: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 136: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 137: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 138: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 139: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 140: cairn.v1.BackupPiece
-	nil,                          // 141: cairn.v1.Host.LabelsEntry
-	nil,                          // 142: cairn.v1.Host.WrapsEntry
-	nil,                          // 143: cairn.v1.Volume.TagsEntry
-	nil,                          // 144: cairn.v1.VM.RolesEntry
-	nil,                          // 145: cairn.v1.VM.TransportsEntry
-	(*Layouts_Set)(nil),          // 146: cairn.v1.Layouts.Set
-	nil,                          // 147: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 148: cairn.v1.UpdateVolume.IfTagsEntry
-	nil,                          // 149: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 150: cairn.v1.DeleteVolume.IfTagsEntry
-	nil,                          // 151: cairn.v1.InPlaceResult.BackupsEntry
-	nil,                          // 152: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 153: cairn.v1.Disk
-	(*HostPromise)(nil),          // 154: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 155: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 156: cairn.v1.ReplicaMark
-	(*LateReplica)(nil),          // 157: cairn.v1.LateReplica
-	(*Layer)(nil),                // 158: cairn.v1.Layer
-	(*Origin)(nil),               // 159: cairn.v1.Origin
-	(*Comparison)(nil),           // 160: cairn.v1.Comparison
-	(*SubjectLineage)(nil),       // 161: cairn.v1.SubjectLineage
-	(*VMNeeds)(nil),              // 162: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 163: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 164: cairn.v1.NIC
-	(*VMHardware)(nil),           // 165: cairn.v1.VMHardware
-	(*StopOrder)(nil),            // 166: cairn.v1.StopOrder
-	(*TaskAttempt)(nil),          // 167: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 168: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 169: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 170: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 171: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 172: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 173: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 174: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 175: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 176: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 177: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 178: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 179: cairn.v1.DescribeStore
-	(*DiscardDiverged)(nil),      // 180: cairn.v1.DiscardDiverged
-	(*ChangeTrust)(nil),          // 181: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 182: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 183: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 184: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 185: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 186: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 187: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 188: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 189: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 190: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 191: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 192: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 193: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 194: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 195: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 196: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 197: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 198: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 199: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 200: cairn.v1.SchedulePolicy
-	(*DemoteSubject)(nil),        // 201: cairn.v1.DemoteSubject
-	(*PromoteStandby)(nil),       // 202: cairn.v1.PromoteStandby
-	(*DeleteStandby)(nil),        // 203: cairn.v1.DeleteStandby
-	(*PutNotifyTarget)(nil),      // 204: cairn.v1.PutNotifyTarget
-	(*DeleteNotifyTarget)(nil),   // 205: cairn.v1.DeleteNotifyTarget
-	(*SignOn)(nil),               // 206: cairn.v1.SignOn
-	(*RecordRequest)(nil),        // 207: cairn.v1.RecordRequest
-	(*LockObject)(nil),           // 208: cairn.v1.LockObject
-	(*Join)(nil),                 // 209: cairn.v1.Join
-	(*KeyChange)(nil),            // 210: cairn.v1.KeyChange
-	(*Trust)(nil),                // 211: cairn.v1.Trust
-	(*StoreKnowledge)(nil),       // 212: cairn.v1.StoreKnowledge
-	(*Cut)(nil),                  // 213: cairn.v1.Cut
-	(*Grant)(nil),                // 214: cairn.v1.Grant
-	(*Task)(nil),                 // 215: cairn.v1.Task
-	(*Protection)(nil),           // 216: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 217: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 218: cairn.v1.RepositoryCondition
-	(*Standby)(nil),              // 219: cairn.v1.Standby
-	(*Reason)(nil),               // 220: cairn.v1.Reason
-	(*RequestRecord)(nil),        // 221: cairn.v1.RequestRecord
-	(*LayersOf)(nil),             // 222: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 223: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 224: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 225: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 226: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 227: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 228: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 229: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 230: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 231: cairn.v1.Network
-	(*Repository)(nil),           // 232: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 233: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 234: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 235: cairn.v1.Witnesses
-	(*NotifyTarget)(nil),         // 236: cairn.v1.NotifyTarget
-	(*Moment)(nil),               // 237: cairn.v1.Moment
-	(*Eras)(nil),                 // 238: cairn.v1.Eras
-	(*DiskHealth)(nil),           // 239: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 240: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 241: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 242: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 243: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 244: cairn.v1.Paces
-	(*Delivery)(nil),             // 245: cairn.v1.Delivery
-	(*JoinRequest)(nil),          // 246: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 247: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 248: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 249: cairn.v1.ChangeKeyReply
+	(*MarkClients)(nil),          // 75: cairn.v1.MarkClients
+	(*CreateVolume)(nil),         // 76: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),        // 77: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),         // 78: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),         // 79: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),         // 80: cairn.v1.DeleteVolume
+	(*SetRetention)(nil),         // 81: cairn.v1.SetRetention
+	(*Attach)(nil),               // 82: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 83: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 84: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 85: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 86: cairn.v1.ChunkMove
+	(*StoreContents)(nil),        // 87: cairn.v1.StoreContents
+	(*StoredChunk)(nil),          // 88: cairn.v1.StoredChunk
+	(*MoveChunks)(nil),           // 89: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 90: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 91: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 92: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 93: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 94: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 95: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 96: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 97: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 98: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 99: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 100: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 101: cairn.v1.DeleteVMSnapshot
+	(*InPlaceResult)(nil),        // 102: cairn.v1.InPlaceResult
+	(*RollbackVM)(nil),           // 103: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 104: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 105: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 106: cairn.v1.Result
+	(*MemberResult)(nil),         // 107: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 108: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 109: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 110: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 111: cairn.v1.Events
+	(*PlaceVM)(nil),              // 112: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 113: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 114: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 115: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 116: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 117: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 118: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 119: cairn.v1.StoreState
+	(*HostState)(nil),            // 120: cairn.v1.HostState
+	(*Lease)(nil),                // 121: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 122: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 123: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 124: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 125: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 126: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 127: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 128: cairn.v1.NodeReply
+	(*Retry)(nil),                // 129: cairn.v1.Retry
+	(*Work)(nil),                 // 130: cairn.v1.Work
+	(*WatchRequest)(nil),         // 131: cairn.v1.WatchRequest
+	(*Change)(nil),               // 132: cairn.v1.Change
+	(*WatchReply)(nil),           // 133: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 134: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 135: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 136: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 137: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 138: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 139: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 140: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 141: cairn.v1.BackupPiece
+	nil,                          // 142: cairn.v1.Host.LabelsEntry
+	nil,                          // 143: cairn.v1.Host.WrapsEntry
+	nil,                          // 144: cairn.v1.Volume.TagsEntry
+	nil,                          // 145: cairn.v1.VM.RolesEntry
+	nil,                          // 146: cairn.v1.VM.TransportsEntry
+	(*Layouts_Set)(nil),          // 147: cairn.v1.Layouts.Set
+	nil,                          // 148: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 149: cairn.v1.UpdateVolume.IfTagsEntry
+	nil,                          // 150: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 151: cairn.v1.DeleteVolume.IfTagsEntry
+	nil,                          // 152: cairn.v1.InPlaceResult.BackupsEntry
+	nil,                          // 153: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 154: cairn.v1.Disk
+	(*HostPromise)(nil),          // 155: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 156: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 157: cairn.v1.ReplicaMark
+	(*LateReplica)(nil),          // 158: cairn.v1.LateReplica
+	(*Layer)(nil),                // 159: cairn.v1.Layer
+	(*Origin)(nil),               // 160: cairn.v1.Origin
+	(*Comparison)(nil),           // 161: cairn.v1.Comparison
+	(*SubjectLineage)(nil),       // 162: cairn.v1.SubjectLineage
+	(*VMNeeds)(nil),              // 163: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 164: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 165: cairn.v1.NIC
+	(*VMHardware)(nil),           // 166: cairn.v1.VMHardware
+	(*StopOrder)(nil),            // 167: cairn.v1.StopOrder
+	(*TaskAttempt)(nil),          // 168: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 169: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 170: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 171: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 172: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 173: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 174: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 175: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 176: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 177: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 178: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 179: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 180: cairn.v1.DescribeStore
+	(*DiscardDiverged)(nil),      // 181: cairn.v1.DiscardDiverged
+	(*ChangeTrust)(nil),          // 182: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 183: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 184: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 185: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 186: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 187: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 188: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 189: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 190: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 191: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 192: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 193: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 194: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 195: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 196: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 197: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 198: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 199: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 200: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 201: cairn.v1.SchedulePolicy
+	(*DemoteSubject)(nil),        // 202: cairn.v1.DemoteSubject
+	(*PromoteStandby)(nil),       // 203: cairn.v1.PromoteStandby
+	(*DeleteStandby)(nil),        // 204: cairn.v1.DeleteStandby
+	(*PutNotifyTarget)(nil),      // 205: cairn.v1.PutNotifyTarget
+	(*DeleteNotifyTarget)(nil),   // 206: cairn.v1.DeleteNotifyTarget
+	(*SignOn)(nil),               // 207: cairn.v1.SignOn
+	(*RecordRequest)(nil),        // 208: cairn.v1.RecordRequest
+	(*LockObject)(nil),           // 209: cairn.v1.LockObject
+	(*Join)(nil),                 // 210: cairn.v1.Join
+	(*KeyChange)(nil),            // 211: cairn.v1.KeyChange
+	(*Trust)(nil),                // 212: cairn.v1.Trust
+	(*StoreKnowledge)(nil),       // 213: cairn.v1.StoreKnowledge
+	(*Cut)(nil),                  // 214: cairn.v1.Cut
+	(*Grant)(nil),                // 215: cairn.v1.Grant
+	(*Task)(nil),                 // 216: cairn.v1.Task
+	(*Protection)(nil),           // 217: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 218: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 219: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 220: cairn.v1.Standby
+	(*Reason)(nil),               // 221: cairn.v1.Reason
+	(*RequestRecord)(nil),        // 222: cairn.v1.RequestRecord
+	(*LayersOf)(nil),             // 223: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 224: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 225: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 226: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 227: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 228: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 229: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 230: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 231: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 232: cairn.v1.Network
+	(*Repository)(nil),           // 233: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 234: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 235: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 236: cairn.v1.Witnesses
+	(*NotifyTarget)(nil),         // 237: cairn.v1.NotifyTarget
+	(*Moment)(nil),               // 238: cairn.v1.Moment
+	(*Eras)(nil),                 // 239: cairn.v1.Eras
+	(*DiskHealth)(nil),           // 240: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 241: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 242: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 243: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 244: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 245: cairn.v1.Paces
+	(*Delivery)(nil),             // 246: cairn.v1.Delivery
+	(*JoinRequest)(nil),          // 247: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 248: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 249: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 250: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	153, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	141, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	154, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	142, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	155, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	156, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
-	157, // 6: cairn.v1.Member.late:type_name -> cairn.v1.LateReplica
+	154, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	142, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	155, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	143, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	156, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	157, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	158, // 6: cairn.v1.Member.late:type_name -> cairn.v1.LateReplica
 	0,   // 7: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	11,  // 8: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	9,   // 9: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	143, // 10: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	144, // 10: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	16,  // 11: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	158, // 12: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	159, // 13: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	159, // 12: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	160, // 13: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	14,  // 14: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	13,  // 15: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	16,  // 16: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
 	40,  // 17: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
 	15,  // 18: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
-	160, // 19: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
-	161, // 20: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
+	161, // 19: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
+	162, // 20: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
 	2,   // 21: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
 	1,   // 22: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
 	41,  // 23: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
-	162, // 24: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	163, // 25: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	164, // 26: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	144, // 27: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	163, // 24: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	164, // 25: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	165, // 26: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	145, // 27: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	22,  // 28: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	145, // 29: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	165, // 30: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	146, // 29: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	166, // 30: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	21,  // 31: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	166, // 32: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
+	167, // 32: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
 	20,  // 33: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	24,  // 34: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	161, // 35: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
+	162, // 35: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
 	20,  // 36: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
 	24,  // 37: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
 	27,  // 38: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
 	31,  // 39: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	32,  // 40: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	32,  // 41: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	167, // 42: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	168, // 43: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	101, // 44: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
+	168, // 42: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	169, // 43: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	102, // 44: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
 	68,  // 45: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	69,  // 46: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
 	71,  // 47: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	75,  // 48: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	77,  // 49: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	78,  // 50: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	79,  // 51: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	81,  // 52: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	90,  // 53: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	92,  // 54: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	95,  // 55: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	96,  // 56: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	97,  // 57: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	76,  // 48: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	78,  // 49: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	79,  // 50: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	80,  // 51: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	82,  // 52: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	91,  // 53: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	93,  // 54: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	96,  // 55: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	97,  // 56: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	98,  // 57: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
 	67,  // 58: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
 	44,  // 59: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
 	45,  // 60: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
@@ -16479,40 +16584,40 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	57,  // 69: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
 	58,  // 70: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
 	63,  // 71: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	80,  // 72: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	81,  // 72: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
 	64,  // 73: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
 	56,  // 74: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	88,  // 75: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	89,  // 76: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	84,  // 77: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	169, // 78: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	170, // 79: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	171, // 80: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	172, // 81: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	173, // 82: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	174, // 83: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	175, // 84: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	176, // 85: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	93,  // 86: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	177, // 87: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	178, // 88: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	89,  // 75: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	90,  // 76: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	85,  // 77: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	170, // 78: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	171, // 79: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	172, // 80: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	173, // 81: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	174, // 82: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	175, // 83: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	176, // 84: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	177, // 85: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	94,  // 86: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	178, // 87: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	179, // 88: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	42,  // 89: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	43,  // 90: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	74,  // 91: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	179, // 92: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	76,  // 93: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	83,  // 94: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	180, // 95: cairn.v1.Command.discard_diverged:type_name -> cairn.v1.DiscardDiverged
+	180, // 92: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	77,  // 93: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	84,  // 94: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	181, // 95: cairn.v1.Command.discard_diverged:type_name -> cairn.v1.DiscardDiverged
 	38,  // 96: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	91,  // 97: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	92,  // 97: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
 	39,  // 98: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	62,  // 99: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	181, // 100: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	182, // 101: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	183, // 102: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	184, // 103: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	185, // 104: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	186, // 105: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	182, // 100: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	183, // 101: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	184, // 102: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	185, // 103: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	186, // 104: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	187, // 105: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	36,  // 106: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	37,  // 107: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	35,  // 108: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
@@ -16520,222 +16625,223 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	59,  // 110: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
 	60,  // 111: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
 	70,  // 112: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	187, // 113: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	188, // 114: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	189, // 115: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	190, // 116: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	191, // 117: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	192, // 118: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	99,  // 119: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	100, // 120: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	102, // 121: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	103, // 122: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	98,  // 123: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	193, // 124: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	194, // 125: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	195, // 126: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	196, // 127: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	197, // 128: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	198, // 129: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	199, // 130: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	200, // 131: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	201, // 132: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
-	202, // 133: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
-	203, // 134: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
-	204, // 135: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
-	205, // 136: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
-	206, // 137: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
-	207, // 138: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
-	208, // 139: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
-	146, // 140: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
-	27,  // 141: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	73,  // 142: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	50,  // 143: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	7,   // 144: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	160, // 145: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	209, // 146: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	210, // 147: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	211, // 148: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	55,  // 149: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	147, // 150: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	16,  // 151: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	148, // 152: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	61,  // 153: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	66,  // 154: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	65,  // 155: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	12,  // 156: cairn.v1.TrustVolume.adopt:type_name -> cairn.v1.Volume
-	158, // 157: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	10,  // 158: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	12,  // 159: cairn.v1.FoundVolume.record:type_name -> cairn.v1.Volume
-	8,   // 160: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	5,   // 161: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	72,  // 162: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	212, // 163: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
-	73,  // 164: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	149, // 165: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	16,  // 166: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	75,  // 167: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	150, // 168: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	167, // 169: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	82,  // 170: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	10,  // 171: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	156, // 172: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	84,  // 173: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	177, // 174: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	3,   // 175: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	87,  // 176: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	85,  // 177: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	156, // 178: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	156, // 179: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	10,  // 180: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	10,  // 181: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	10,  // 182: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	10,  // 183: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	156, // 184: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	94,  // 185: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	20,  // 186: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	170, // 187: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	151, // 188: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
-	20,  // 189: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	213, // 190: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	172, // 191: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	75,  // 192: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	57,  // 193: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	96,  // 194: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	12,  // 195: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	10,  // 196: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	106, // 197: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	20,  // 198: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	12,  // 199: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	214, // 200: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	215, // 201: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	23,  // 202: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	25,  // 203: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	216, // 204: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	217, // 205: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	218, // 206: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	219, // 207: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
-	220, // 208: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	221, // 209: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
-	109, // 210: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	110, // 211: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	111, // 212: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	222, // 213: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	223, // 214: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	108, // 215: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	104, // 216: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	224, // 217: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	225, // 218: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	226, // 219: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	227, // 220: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	167, // 221: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	214, // 222: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 223: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 224: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	119, // 225: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 226: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 227: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	127, // 228: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 229: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 230: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 231: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	228, // 232: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	55,  // 233: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	229, // 234: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	116, // 235: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	230, // 236: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	115, // 237: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	113, // 238: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	211, // 239: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	214, // 240: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	231, // 241: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 242: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 243: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	215, // 244: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	232, // 245: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	233, // 246: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	234, // 247: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	235, // 248: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	129, // 249: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	152, // 250: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	236, // 251: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
-	237, // 252: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
-	238, // 253: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
-	10,  // 254: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 255: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 256: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	153, // 257: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	239, // 258: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 259: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 260: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	117, // 261: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 262: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	118, // 263: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	120, // 264: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	120, // 265: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	117, // 266: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	240, // 267: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	121, // 268: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	167, // 269: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	123, // 270: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	241, // 271: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	86,  // 272: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	242, // 273: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	124, // 274: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	120, // 275: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 276: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 277: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	243, // 278: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	211, // 279: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	214, // 280: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	120, // 281: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	167, // 282: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 283: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	244, // 284: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 285: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	127, // 286: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	127, // 287: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 288: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	129, // 289: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	133, // 290: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	245, // 291: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
-	128, // 292: cairn.v1.NodeReply.retries:type_name -> cairn.v1.Retry
-	131, // 293: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	127, // 294: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	167, // 295: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	33,  // 296: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	107, // 297: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	107, // 298: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	122, // 299: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	126, // 300: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	130, // 301: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	134, // 302: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	135, // 303: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	136, // 304: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	137, // 305: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	246, // 306: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	247, // 307: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	139, // 308: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	29,  // 309: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
-	105, // 310: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	112, // 311: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	114, // 312: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	125, // 313: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	127, // 314: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	132, // 315: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	138, // 316: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	138, // 317: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	138, // 318: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	138, // 319: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	248, // 320: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	249, // 321: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	140, // 322: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	30,  // 323: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
-	310, // [310:324] is the sub-list for method output_type
-	296, // [296:310] is the sub-list for method input_type
-	296, // [296:296] is the sub-list for extension type_name
-	296, // [296:296] is the sub-list for extension extendee
-	0,   // [0:296] is the sub-list for field type_name
+	188, // 113: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	189, // 114: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	190, // 115: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	191, // 116: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	192, // 117: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	193, // 118: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	100, // 119: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	101, // 120: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	103, // 121: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	104, // 122: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	99,  // 123: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	194, // 124: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	195, // 125: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	196, // 126: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	197, // 127: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	198, // 128: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	199, // 129: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	200, // 130: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	201, // 131: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	202, // 132: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
+	203, // 133: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
+	204, // 134: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
+	205, // 135: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
+	206, // 136: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
+	207, // 137: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
+	208, // 138: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
+	209, // 139: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
+	75,  // 140: cairn.v1.Command.mark_clients:type_name -> cairn.v1.MarkClients
+	147, // 141: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	27,  // 142: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	73,  // 143: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	50,  // 144: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	7,   // 145: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
+	161, // 146: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	210, // 147: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	211, // 148: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	212, // 149: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	55,  // 150: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	148, // 151: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	16,  // 152: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	149, // 153: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	61,  // 154: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	66,  // 155: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	65,  // 156: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	12,  // 157: cairn.v1.TrustVolume.adopt:type_name -> cairn.v1.Volume
+	159, // 158: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	10,  // 159: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	12,  // 160: cairn.v1.FoundVolume.record:type_name -> cairn.v1.Volume
+	8,   // 161: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	5,   // 162: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	72,  // 163: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	213, // 164: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
+	73,  // 165: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	150, // 166: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	16,  // 167: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	76,  // 168: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	151, // 169: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	168, // 170: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	83,  // 171: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	10,  // 172: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	157, // 173: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	85,  // 174: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	178, // 175: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	3,   // 176: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	88,  // 177: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	86,  // 178: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	157, // 179: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	157, // 180: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	10,  // 181: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	10,  // 182: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	10,  // 183: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	10,  // 184: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	157, // 185: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	95,  // 186: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	20,  // 187: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	171, // 188: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	152, // 189: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	20,  // 190: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
+	214, // 191: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	173, // 192: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	76,  // 193: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	57,  // 194: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	97,  // 195: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	12,  // 196: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	10,  // 197: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	107, // 198: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	20,  // 199: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	12,  // 200: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	215, // 201: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	216, // 202: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	23,  // 203: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	25,  // 204: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	217, // 205: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	218, // 206: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	219, // 207: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	220, // 208: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	221, // 209: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	222, // 210: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
+	110, // 211: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	111, // 212: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	112, // 213: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	223, // 214: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	224, // 215: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	109, // 216: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	105, // 217: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	225, // 218: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	226, // 219: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	227, // 220: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	228, // 221: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	168, // 222: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	215, // 223: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 224: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 225: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	120, // 226: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 227: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 228: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	128, // 229: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 230: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 231: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 232: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	229, // 233: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	55,  // 234: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	230, // 235: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	117, // 236: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	231, // 237: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	116, // 238: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	114, // 239: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	212, // 240: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	215, // 241: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	232, // 242: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 243: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 244: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	216, // 245: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	233, // 246: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	234, // 247: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	235, // 248: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	236, // 249: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	130, // 250: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	153, // 251: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	237, // 252: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
+	238, // 253: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
+	239, // 254: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
+	10,  // 255: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 256: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 257: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	154, // 258: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	240, // 259: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 260: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 261: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	118, // 262: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 263: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	119, // 264: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	121, // 265: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	121, // 266: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	118, // 267: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	241, // 268: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	122, // 269: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	168, // 270: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	124, // 271: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	242, // 272: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	87,  // 273: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	243, // 274: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	125, // 275: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	121, // 276: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 277: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 278: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	244, // 279: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	212, // 280: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	215, // 281: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	121, // 282: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	168, // 283: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 284: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	245, // 285: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 286: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	128, // 287: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	128, // 288: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 289: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	130, // 290: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	134, // 291: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	246, // 292: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
+	129, // 293: cairn.v1.NodeReply.retries:type_name -> cairn.v1.Retry
+	132, // 294: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	128, // 295: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	168, // 296: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	33,  // 297: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	108, // 298: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	108, // 299: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	123, // 300: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	127, // 301: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	131, // 302: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	135, // 303: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	136, // 304: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	137, // 305: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	138, // 306: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	247, // 307: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	248, // 308: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	140, // 309: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	29,  // 310: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
+	106, // 311: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	113, // 312: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	115, // 313: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	126, // 314: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	128, // 315: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	133, // 316: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	139, // 317: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	139, // 318: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	139, // 319: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	139, // 320: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	249, // 321: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	250, // 322: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	141, // 323: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	30,  // 324: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
+	311, // [311:325] is the sub-list for method output_type
+	297, // [297:311] is the sub-list for method input_type
+	297, // [297:297] is the sub-list for extension type_name
+	297, // [297:297] is the sub-list for extension extendee
+	0,   // [0:297] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -16865,12 +16971,13 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_SignOn)(nil),
 		(*Command_RecordRequest)(nil),
 		(*Command_LockObject)(nil),
+		(*Command_MarkClients)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[52].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[58].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[82].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[102].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[83].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[103].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -16898,8 +17005,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_SharedImages)(nil),
 		(*QueryRequest_NotifyTargets)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[112].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[126].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[113].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[127].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -16915,7 +17022,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   148,
+			NumMessages:   149,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

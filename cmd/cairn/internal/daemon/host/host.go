@@ -93,6 +93,7 @@ type Host struct {
 	nbd                 *nbdserver.Server
 	listedClients       bool // see listedFile
 	bindings            nbdserver.Bindings
+	marks               *clientMarks // nil without NBD over TCP
 	nbdTLS              nbdTLS
 	vhost               *vhost.Server
 	external            externalClients
@@ -216,7 +217,7 @@ func (h *Host) serve(ctx context.Context, met func() error, connected <-chan str
 		return err
 	}
 	h.serveChunks(dataL)
-	if err := h.startGateway(); err != nil {
+	if err := h.startGateway(ctx); err != nil {
 		return err
 	}
 	h.background(h.keepDevices)
@@ -374,7 +375,7 @@ func (h *Host) lockRegistration(ctx context.Context) error {
 
 func (h *Host) unlockRegistration() { <-h.introducing }
 
-func (h *Host) startGateway() error {
+func (h *Host) startGateway(ctx context.Context) error {
 	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: haltingMigrator{migrator{h}}, Meta: h.meta, Epoch: h.epoch, Report: h.machineReport, Look: func() { h.gw.RenewNow() }, Log: h.log})
 	h.worker = newSupervisor(workerSetup{Host: h.cfg.Name, Identity: h.keys.Dir(), Keys: h.cfg.Wraps}, h.metaAddrs, h.log)
 	var leaseCap func() time.Duration
@@ -386,7 +387,9 @@ func (h *Host) startGateway() error {
 		HasDevice: func(name string) bool { return h.vhost.Has(name) },
 		CacheDir:  cmp.Or(h.cfg.ImageCacheDir, h.cfg.Dir), CacheSize: h.cfg.ImageCacheBytes,
 		Survivors: filepath.Join(h.cfg.Dir, "survivors.json"), Bindings: &h.bindings, Alone: true, Retries: h.retries, Log: h.log})
-	h.keepBindings()
+	if err := h.keepBindings(ctx); err != nil {
+		return err
+	}
 	h.keys.OnUnknown(h.gw.RenewNow)
 	return h.serveNBD()
 }

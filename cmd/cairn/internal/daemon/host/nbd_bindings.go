@@ -4,6 +4,7 @@
 package host
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -71,11 +72,15 @@ func (c *bindingsCopy) current() bool {
 	return c.err == nil
 }
 
+func (h *Host) bindingsCopyPath() string {
+	return filepath.Join(keyring.RunDir(), fmt.Sprintf("bindings-%.8x.json", sha256.Sum256([]byte(h.cfg.Dir))))
+}
+
 // keepBindings is called after the gateway has loaded its record, and before any client is served.
-func (h *Host) keepBindings() {
-	name := fmt.Sprintf("bindings-%.8x.json", sha256.Sum256([]byte(h.cfg.Dir)))
-	inMemory := &bindingsCopy{path: filepath.Join(keyring.RunDir(), name), of: &h.bindings}
-	if err := inMemory.load(&h.bindings, h.gw.BindingsDropped()); err != nil && h.gw.RecordLost() {
+func (h *Host) keepBindings(ctx context.Context) error {
+	inMemory := &bindingsCopy{path: h.bindingsCopyPath(), of: &h.bindings}
+	copied := inMemory.load(&h.bindings, h.gw.BindingsDropped()) == nil
+	if !copied && h.gw.RecordLost() {
 		h.bindings.Lose()
 	}
 	inMemory.save()
@@ -89,10 +94,14 @@ func (h *Host) keepBindings() {
 		}
 		switch err := h.gw.CheckSaved(wait); {
 		case err == nil:
+			if lasting {
+				h.marks.await()
+			}
 			return inMemory.yield()
 		case lasting || !inMemory.current():
 			return err
 		}
 		return nil
 	}
+	return h.startMarks(ctx, copied && h.gw.RecordLost())
 }

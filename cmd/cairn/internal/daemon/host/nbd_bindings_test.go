@@ -1,8 +1,12 @@
 package host
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"io"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +15,8 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/nbd"
 )
 
@@ -66,4 +72,124 @@ func TestRemoteClientsNeedTheSystemDisk(t *testing.T) {
 	}
 	h.bindings.Forget("v")
 	s.must(remote())
+}
+
+// tcpSite is a host with volume v, which it serves over TCP.
+type tcpSite struct {
+	*site
+	cfg *config.Host
+	h   *Host
+}
+
+func newTCPSite(t *testing.T) *tcpSite {
+	t.Parallel()
+	s := &tcpSite{site: newSite(t)}
+	s.cfg = s.config("host-1", 1, s.path("store"))
+	s.cfg.NBDTCP = &config.NBDOverTCP{Listen: s.net + "2:10809", Clients: []config.NBDClient{{Name: config.AnyNBDClient, Volumes: []string{"*"}}}}
+	s.h = s.host(s.cfg)
+	s.write("host-1")
+	return s
+}
+
+// open connects from machine n as a client that knows nothing of bindings, and stays connected.
+func (s *tcpSite) open(n int) (reply uint32) {
+	s.t.Helper()
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(fmt.Sprint(s.net, n))}}
+	nc, err := dialer.DialContext(s.t.Context(), "tcp", s.cfg.NBDTCP.Listen)
+	s.must(err)
+	s.t.Cleanup(func() { _ = nc.Close() })
+	_, err = nc.Write(nbd.AppendOption([]byte{0, 0, 0, 3}, nbd.OptGo, nbd.AppendInfoRequest(nil, "v")))
+	s.must(err)
+	for b, skip := make([]byte, nbd.ReplyHeaderSize), int64(nbd.GreetingSize); reply == 0 || reply == nbd.RepInfo; {
+		_, err = io.CopyN(io.Discard, nc, skip)
+		s.must(err)
+		_, err = io.ReadFull(nc, b)
+		s.must(err)
+		kind, length, err := nbd.ParseReplyHeader(b, nbd.OptGo)
+		s.must(err)
+		reply, skip = kind, int64(length)
+	}
+	return reply
+}
+
+func (s *tcpSite) record() string { return filepath.Join(s.cfg.Dir, "survivors.json") }
+
+// reboot starts the host as after a reboot, with an earlier record unless that is nil.
+func (s *tcpSite) reboot(record []byte) {
+	s.t.Helper()
+	if s.must(s.h.Close()); record == nil {
+		record = s.content(s.record())
+	}
+	boot, err := linux.BootID()
+	s.must(errors.Join(err, os.RemoveAll(s.h.bindingsCopyPath()), os.WriteFile(s.record(), bytes.ReplaceAll(record, []byte(boot), []byte("earlier")), 0o600)))
+	s.h = s.host(s.cfg)
+}
+
+func (s *tcpSite) mark() (generation uint64) {
+	var f struct{ Generation uint64 }
+	s.must(json.Unmarshal(s.content(s.record()), &f))
+	return f.Generation
+}
+
+func TestRevertedSystemDiskForgetsNoClient(t *testing.T) {
+	s := newTCPSite(t)
+	snapshot := s.content(s.record())
+	want := func(client int, reply uint32, when string) {
+		t.Helper()
+		if s.use(s.reconnect(s.cfg)); s.open(client) != reply {
+			t.Fatalf("%s, client %d does not get the reply %#x", when, client, reply)
+		}
+	}
+	want(10, nbd.RepAck, "at first")
+	s.reboot(nil)
+	want(10, nbd.RepAck, "after a reboot")
+	want(11, nbd.RepAck, "after a reboot")
+
+	s.reboot(snapshot)
+	want(10, nbd.RepErrPolicy, "after a revert")
+	s.says(fmt.Sprint(s.h.nbdClientTroubles()), health.NBDForgotten)
+	s.reboot(nil)
+	want(10, nbd.RepErrPolicy, "after a revert and a reboot")
+	s.h.bindings.Forget("v")
+	want(10, nbd.RepAck, "after an operator's word")
+	s.reboot(nil)
+	want(12, nbd.RepAck, "after that and a reboot")
+}
+
+func TestClientThatCameWithoutAQuorumIsMarkedLater(t *testing.T) {
+	s := newTCPSite(t)
+	<-s.h.marks.ask()
+	snapshot := s.content(s.record())
+	if s.stopMeta(); s.open(10) != nbd.RepAck {
+		t.Fatal("a client is refused without a quorum")
+	}
+	pending := s.h.marks.ask()
+	s.must(s.startMeta())
+	<-pending
+	if s.reboot(snapshot); s.h.bindings.Lost() == nil {
+		t.Error("the revert is not noticed")
+	}
+}
+
+// The backup has missed the marks since, so only a host that has kept running knows that its record is current.
+func TestRestoredMetadataVouchesForNoRebootedHost(t *testing.T) {
+	for _, running := range []bool{false, true} {
+		t.Run(fmt.Sprint("running=", running), func(t *testing.T) {
+			s := newTCPSite(t)
+			<-s.h.marks.ask()
+			backup, before := s.backup(), s.mark()
+			if !running {
+				s.must(s.h.Close())
+			}
+			s.stopMeta()
+			s.must(errors.Join(os.RemoveAll(s.meta.Dir), s.restore(backup), s.startMeta()))
+			if running {
+				eventually(t, "the host marks its record again", func() bool { return s.mark() > before })
+				<-s.h.marks.ask()
+			}
+			if s.reboot(nil); (s.h.bindings.Lost() == nil) != running {
+				t.Errorf("after a reboot: %v", s.h.bindings.Lost())
+			}
+		})
+	}
 }

@@ -51,10 +51,12 @@ func (h *Host) allowNBD(who nbdserver.Identity, export string) nbdserver.Access 
 	return h.cfg.NBDServer.Allow(who, export)
 }
 
-// nbdClientTroubles reports a list of clients that is empty, or that prevents a rollback.
+// nbdClientTroubles reports a lost record of clients, and a list of clients that is empty or prevents a rollback.
 func (h *Host) nbdClientTroubles() []*pb.Retry {
 	switch {
 	case h.cfg.NBDTCP == nil:
+	case h.bindings.Lost() != nil:
+		return []*pb.Retry{{Kind: health.NBDForgotten, Why: "its record of which client had which volume is lost or outdated"}}
 	case h.admitsUnlisted():
 		return []*pb.Retry{{Kind: health.NBDUnlisted, Why: config.NoNBDClients}}
 	case len(h.cfg.NBDTCP.Clients) == 0:

@@ -14,6 +14,9 @@ const (
 	NBDAnybody  = "nbd-any-client"       // it has a name that the previous release does not know
 )
 
+// NBDForgotten is the kind of trouble of a host that may have forgotten some of its NBD clients.
+const NBDForgotten = "nbd-forgotten-clients"
+
 // ListNBDClients is the remedy for an empty list.
 const ListNBDClients = `add a [[nbd_tcp.client]] for each client, or one with name = "*" and volumes = ["*"] for all that can connect`
 
@@ -45,6 +48,9 @@ func retryHealth(w *Cluster) (out []Finding) {
 			case r.Kind == NBDNobody:
 				f.Code, f.Since, f.What, f.Means = "nbd-clients", "", "serve NBD over TCP", "it admits nobody"
 				f.Next = ListNBDClients + ", or remove [nbd_tcp]; then restart the host"
+			case r.Kind == NBDForgotten:
+				f.Code, f.Since, f.What, f.Means = "nbd-clients", "", "admit NBD clients over TCP", "an old client could get another volume of the same name"
+				f.Next = "stop its TCP clients that are not connected, then run `cairn volume attach VOLUME --forget-clients` for any of its volumes"
 			case r.Kind == NBDUnlisted:
 				f.Code, f.Since, f.What = "nbd-clients", "", "restrict NBD over TCP"
 				f.Means = "every client can open all attached volumes until the upgrade is finished, and none can afterwards"
