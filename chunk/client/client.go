@@ -167,8 +167,8 @@ func (d *dialed) run() {
 	}
 }
 
-// refusals is a series of channels that the server has closed because their store does not reply. Each is
-// too short for the handler to see that.
+// refusals is a series of channels that a server of release 1.2.0 has closed because their store does not reply.
+// Each is too short for the handler to see that.
 type refusals struct{ first, last time.Time }
 
 // persists notes why a channel has ended, and reports whether its store counts as unreachable.

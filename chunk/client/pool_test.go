@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -135,64 +137,56 @@ func serveWithLittleMemory(t *testing.T, stores ...server.Store) (addr string) {
 	return listener.Addr().String()
 }
 
-// The server cannot skip a request for which it has no memory, so it ends that channel.
-func TestHungStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
+// The server cannot skip a request for which it has no memory, so it drops the rest of that channel. The
+// writer's own deadlines decide whether the store is busy or hung, and it resends once there is room.
+func TestStuckStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
 	noLeak(t)
-	hung, healthy := newHungStore(), newMemStore(false)
-	addr, pool := serveWithLittleMemory(t, hung, healthy), &client.Pool{}
+	stuck, healthy := newHungStore(), newMemStore(false)
+	addr, pool := serveWithLittleMemory(t, stuck, healthy), &client.Pool{}
 	good, p := dialIn(t, pool, addr)
 	bad, q := dialIn(t, pool, addr)
 	p.want(t, "up 1")
 	q.want(t, "up 1")
-	bad.Send(1, append(hung.largeReads()[:3], &wire.Request{Kind: wire.Flush, ID: 3, Store: hung.id}))
-	write(t, good, p, 1, healthy.id, 0, 50)
-	q.want(t, "down 1: the server closed the channel")
-	q.want(t, "up 2")
-	if len(p.events) > 0 || len(hung.came) != 2 { // the flush would fit, but must not overtake
-		t.Fatalf("%d events on the healthy link, and %d requests at the hung store", len(p.events), len(hung.came))
-	}
-	for gen := uint64(2); ; gen++ { // no channel lasts long enough for a timeout
-		bad.Send(gen, hung.largeReads())
-		if q.want(t, "down "); strings.HasPrefix(q.want(t, ""), "lost: ") {
-			break
-		} else if gen == 40 {
-			t.Fatal("the store is never reported as lost")
+	write(t, good, p, 1, healthy.id, 0, 1)
+	for gen := range uint64(3) {
+		var replied sync.WaitGroup
+		replied.Add(1)
+		q.expect(0, func(*wire.Reply) { replied.Done() })
+		q.expect(1, func(*wire.Reply) {})
+		bad.Send(gen+1, append(stuck.largeReads()[:3], &wire.Request{Kind: wire.Flush, ID: 3, Store: stuck.id}))
+		write(t, good, p, 1, healthy.id, 0, 50)
+		if len(stuck.came) != 2 { // the flush would fit, but must not overtake
+			t.Fatalf("%d requests are at the stuck store", len(stuck.came))
 		}
+		first, second := stuck.next(t), stuck.next(t)
+		first.sink.Replies([]*wire.Reply{{Kind: wire.Read, ID: first.id}})
+		if write(t, good, p, 1, healthy.id, 0, 1); len(p.events)+len(q.events) > 0 {
+			t.Fatalf("%d events on the healthy link, and %d on the other, which still awaits a reply", len(p.events), len(q.events))
+		}
+		wait(t, &replied)
+		second.sink.Replies([]*wire.Reply{{Kind: wire.Read, ID: second.id}})
+		q.want(t, fmt.Sprint("down ", gen+1, ": the server closed the channel"))
+		q.want(t, fmt.Sprint("up ", gen+2))
 	}
 }
 
-// A writer seals each new channel, and resends its writes when that is answered. The answer waits for the
-// store's progress, so the writer's own deadlines decide whether it is busy or hung.
-func TestLongSyncAtTheMemoryLimitMakesItsWriterWait(t *testing.T) {
+// Release 1.2.0 closes each new channel of a hung store at once, so none lasts long enough for a timeout.
+func TestStoreWhoseChannelsAreAllRefusedIsLost(t *testing.T) {
 	noLeak(t)
-	slow, healthy := newHungStore(), newMemStore(false)
-	addr, pool := serveWithLittleMemory(t, slow, healthy), &client.Pool{}
-	good, p := dialIn(t, pool, addr)
-	l, q := dialIn(t, pool, addr)
-	p.want(t, "up 1")
-	q.want(t, "up 1")
-	write(t, good, p, 1, healthy.id, 0, 1)
-	l.Send(1, slow.largeReads()[:3])
-	q.want(t, "down 1: the server closed the channel")
-	q.want(t, "up 2")
-	first, _ := slow.next(t), slow.next(t)
-
-	var sealed atomic.Bool
-	var replied sync.WaitGroup
-	replied.Add(1)
-	q.expect(7, func(*wire.Reply) { sealed.Store(true); replied.Done() })
-	l.Send(2, []*wire.Request{{Kind: wire.Seal, ID: 7, Store: slow.id}})
-	seal := slow.next(t)
-	seal.sink.Replies([]*wire.Reply{{Kind: wire.Seal, ID: seal.id}})
-	for range 2 { // the first reply could be delivered before one that has arrived with it
-		write(t, good, p, 1, healthy.id, 0, 1)
-	}
-	if sealed.Load() {
-		t.Fatal("the writer is told to resend while the store is stuck, and will never see a request time out")
-	}
-	first.sink.Replies([]*wire.Reply{{Kind: wire.Read, ID: first.id}})
-	if wait(t, &replied); len(p.events)+len(q.events) > 0 {
-		t.Errorf("%d events on the healthy link, and %d on the other", len(p.events), len(q.events))
+	addr, peers := listenByHand(t)
+	pool := &client.Pool{}
+	_, other := dialIn(t, pool, addr) // keeps the connection open
+	server := next(t, peers)
+	server.write(wire.AppendReply(nil, &wire.Reply{Kind: wire.Hello, ID: server.read().ID, Flags: wire.FlagChannels}))
+	other.want(t, "up 1")
+	l, p := dialIn(t, pool, addr)
+	for gen := uint64(1); !strings.HasPrefix(p.want(t, ""), "lost: "); gen++ {
+		if gen == 40 {
+			t.Fatal("the store is never reported as lost")
+		}
+		l.Send(gen, []*wire.Request{{Kind: wire.Seal}})
+		server.write(wire.AppendReply(nil, &wire.Reply{Kind: wire.Hello, ID: server.read().ID, Status: status.Unavailable}))
+		p.want(t, "down ")
 	}
 }
 

@@ -13,17 +13,18 @@ import (
 )
 
 // At the server's limit of memory, a connection's reader waits for a store's reply, and so do the requests for
-// other stores behind it. If that takes long, it ends the store's channel, and the writer keeps its requests.
-// The writer seals a new channel and then resends them, so the reply to that seal waits for the store's progress.
+// other stores behind it. If that takes long, it drops the channel's later requests, which the writer still has.
+// It ends the channel only when the store has answered the earlier ones, and the writer then resends the rest.
+// Until then, the writer's deadlines tell a busy store from a hung one, as they always do.
 const (
 	lookEvery = 100 * time.Millisecond // at the store; each look also shows the client that the server is alive
-	// stuckAfter is the age of a disk operation that ends a channel if the connection serves other stores.
+	// stuckAfter is the age of a disk operation that ends the wait if the connection serves other stores.
 	// Gateways would exclude the replicas that wait behind it after a second.
 	stuckAfter = 500 * time.Millisecond
 	hungAfter  = 30 * time.Second // otherwise, as in `cairn status`; also for a store that is silent without such an operation
 )
 
-var errStuck = errors.New("the store does not reply, and the server has no memory for more requests")
+var errStuck = errors.New("the store was slow, and the server had no memory for more requests")
 
 // lane is the part of a connection that leads to one store.
 type lane struct {
@@ -31,29 +32,12 @@ type lane struct {
 	store   Store
 	channel uint32    // of the last request
 	sink    wire.Sink // of that channel
-	ended   bool      // the server has ended that channel
+	ended   bool      // the server drops that channel's requests
 
 	// guarded by conn.mu
-	used  int           // cost of the outstanding requests, of all its channels
-	moved time.Duration // the last reply, or the admission that ended an idle time; since the server's start
-
-	stuck   bool        // a channel was ended, and the store has since replied to nothing but seals
-	sealing bool        // a seal that was admitted beyond the limit is outstanding
-	sealed  *wire.Reply // the last reply to a seal while it is stuck, not sent yet
-}
-
-// postpone keeps the reply to a seal while the store is stuck. The writer's deadlines then tell a busy
-// store from a hung one, as for any request. It returns an earlier reply that is due now, if any.
-func (l *lane) postpone(r *wire.Reply) (kept bool, due *wire.Reply) {
-	if r.Kind == wire.Seal {
-		l.sealing = false
-		if kept = l.stuck && l.used > 0; kept {
-			due, l.sealed = l.sealed, r
-			return true, due
-		}
-	}
-	due, l.sealed, l.stuck = l.sealed, nil, false
-	return false, due
+	used   int           // cost of the outstanding requests, of all its channels
+	moved  time.Duration // the last reply, or the admission that ended an idle time; since the server's start
+	ending *wire.Reply   // ends the last channel whose requests were dropped; sent when used reaches 0
 }
 
 // channelSink receives the replies for a channel. Stores tell connections apart by comparing their sinks.
@@ -106,7 +90,6 @@ func (c *conn) admit(l *lane, q *wire.Request) (admitted bool, err error) {
 		err = c.wait(func() error { return c.waitAdmit(l, q, cost) })
 	}
 	if l.ended = err == errStuck; l.ended {
-		c.out.Replies(&wire.Reply{Kind: wire.Hello, ID: q.ID, Status: status.Unavailable, Detail: err.Error()})
 		return false, nil
 	}
 	return err == nil, err
@@ -115,9 +98,7 @@ func (c *conn) admit(l *lane, q *wire.Request) (admitted bool, err error) {
 func (c *conn) tryAdmit(l *lane, q *wire.Request, cost int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if q.Kind == wire.Seal && l.stuck && !l.sealing && cost <= maxGreeting {
-		l.sealing = true
-	} else if !c.fits(l, cost) {
+	if !c.fits(l, cost) {
 		return false
 	}
 	c.slot(l, q, cost)
@@ -130,8 +111,8 @@ func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
 	for c.why == nil && !c.fits(l, cost) {
 		if !c.channels {
 			c.freed.Wait()
-		} else if time.Since(c.s.start)-l.moved >= lookEvery && !c.keepWaiting(l) {
-			l.stuck = l.used > 0
+		} else if time.Since(c.s.start)-l.moved >= lookEvery && !c.keepWaiting(l) && l.used > 0 {
+			l.ending = &wire.Reply{Kind: wire.Hello, ID: q.ID, Status: status.Unavailable, Detail: errStuck.Error()}
 			return errStuck
 		} else if c.why == nil && !c.fits(l, cost) {
 			c.awaitReply(lookEvery)
@@ -214,15 +195,12 @@ func (c *conn) Replies(rs []*wire.Reply) {
 		s.lane.used, s.lane.moved = s.lane.used-s.cost, now
 		c.s.used.Add(-int64(s.cost))
 		r.ID, r.Took = s.id, uint64((now - s.at).Microseconds()) // time in the store's queue and disk
-		kept, due := s.lane.postpone(r)
-		if due != nil {
-			c.out.Replies(due)
-		}
-		if kept {
-			continue
-		}
 		if c.out.Replies(r); r.Pooled {
 			buffers.Put(r.Data)
+		}
+		if l := s.lane; l.used == 0 && l.ending != nil {
+			c.out.Replies(l.ending)
+			l.ending = nil
 		}
 	}
 	c.freed.Signal()
