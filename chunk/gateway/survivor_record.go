@@ -70,6 +70,9 @@ func (g *Gateway) RecordGeneration() (generation uint64, rebooted bool) {
 
 // AdvanceRecord saves the record under a new generation. The clock keeps that above those which a revert has discarded.
 func (g *Gateway) AdvanceRecord(timeout time.Duration) (generation uint64, err error) {
+	if err := g.ctx.Err(); err != nil {
+		return 0, err
+	}
 	s := &g.survivors
 	s.mu.Lock()
 	generation = max(s.generation+1, uint64(max(time.Now().UnixMicro(), 0)))

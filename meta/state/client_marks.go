@@ -19,7 +19,9 @@ const ClientsLost = math.MaxUint64
 
 // clientsKey holds the generation (8), and then one byte if a restore or a revert has happened since. It stays
 // when the host is removed, because clients may still be waiting for a host of that name.
-func clientsKey(host string) []byte { return key(tMeta, "clients", host) }
+func clientsKey(host string) []byte { return key(tMeta, clientsPrefix, host) }
+
+const clientsPrefix = "clients"
 
 // ClientsInDoubt reports whether a host has yet to mark its clients after a restore or a revert.
 func ClientsInDoubt(kv KV, host string) bool { return len(kv.Get(clientsKey(host))) > 8 }

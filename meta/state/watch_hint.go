@@ -45,6 +45,9 @@ func Hint(k, old, val []byte) *pb.Change {
 		if string(k[1:]) == qosChanges {
 			return &pb.Change{What: &pb.Change_Volume{}} // id 0 stands for all
 		}
+		if host, is := bytes.CutPrefix(k[1:], []byte(clientsPrefix)); is {
+			return &pb.Change{What: &pb.Change_Host{Host: string(host)}}
+		}
 	case tTenant:
 		return &pb.Change{What: &pb.Change_Tenant{Tenant: string(k[1:])}, Gone: gone}
 	}

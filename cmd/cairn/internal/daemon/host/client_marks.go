@@ -42,8 +42,7 @@ func (h *Host) startMarks(ctx context.Context, replaced bool) error {
 	generation, rebooted := h.gw.RecordGeneration()
 	if m.known, m.rebooted = generation, rebooted; replaced {
 		m.known, m.rebooted = state.ClientsLost-1, false
-	}
-	if h.stateVersion.Load() >= state.RevertFormat { // before the generation can rise
+	} else if h.stateVersion.Load() >= state.RevertFormat { // before the generation can rise
 		if err := m.send(ctx, generation); err != nil && !errors.Is(err, status.Conflict) {
 			return err
 		}
@@ -103,7 +102,7 @@ func (m *clientMarks) advance(ctx context.Context) bool {
 	if m.h.stateVersion.Load() < state.RevertFormat {
 		return false
 	}
-	generation, err := m.h.gw.AdvanceRecord(time.Second)
+	generation, err := m.h.gw.AdvanceRecord(time.Minute)
 	if err != nil {
 		return false
 	}

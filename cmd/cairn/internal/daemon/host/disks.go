@@ -282,7 +282,11 @@ func (h *Host) enroll(ctx context.Context, s *hostStore, uuid string) error {
 	if err := s.WriteSignature(); err != nil {
 		h.log.Warn("other programs may take a store's disk for blank", "path", s.Path(), "err", err)
 	}
-	return registerStores(ctx, h.meta, h.restores, h.cfg.Name, []*hostStore{s}, h.log)
+	err := registerStores(ctx, h.meta, h.restores, h.cfg.Name, []*hostStore{s}, h.log)
+	if err == errBeforeFinish && h.marks != nil { // such metadata has no marks of clients
+		h.bindings.Lose()
+	}
+	return err
 }
 
 // create formats a store at path, which is the disk's path or the target of that symlink. It

@@ -84,7 +84,7 @@ func (h *Host) keepBindings(ctx context.Context) error {
 		h.bindings.Lose()
 	}
 	inMemory.save()
-	h.bindings.Hint = ", or admit a new one with `cairn volume attach --forget-clients`"
+	h.bindings.Hint = fmt.Sprintf(", or admit a new one with `cairn volume attach VOLUME --host %s --forget-clients`", h.cfg.Name)
 	h.bindings.Changed = func() { inMemory.save(); h.gw.SaveBindings() }
 	h.bindings.AwaitSaved = func(lasting bool) error {
 		lasting = lasting && !h.mayRollBack() // the running guests of release 1.2.0 all count as new

@@ -18,6 +18,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/nbd"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func TestOutdatedCopyOfBindingsIsNotRead(t *testing.T) {
@@ -191,5 +192,27 @@ func TestRestoredMetadataVouchesForNoRebootedHost(t *testing.T) {
 				t.Errorf("after a reboot: %v", s.h.bindings.Lost())
 			}
 		})
+	}
+}
+
+// Only a store can show that the host's disk and the metadata's have gone back together.
+func TestStoreLearnsOfANewClient(t *testing.T) {
+	s := newTCPSite(t)
+	moment := func() int64 {
+		moments := s.h.inUse.all()[0].knowledge(s.h.log).Moments
+		if len(moments) == 0 {
+			return 0
+		}
+		return moments[len(moments)-1].ClockNs
+	}
+	now := func() int64 {
+		rep, err := s.admin.Query(t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: "v"}})
+		s.must(err)
+		return rep.Moment.GetClockNs()
+	}
+	for client := 10; client < 12; client++ { // the record that the volume's creation has made due can hide one
+		snapshot := now()
+		s.open(client)
+		eventually(t, "the store knows a later moment than the snapshot", func() bool { return moment() > snapshot })
 	}
 }

@@ -58,6 +58,8 @@ func checkUnfinished(ctx context.Context, meta registry, restored *restores.Filt
 	if k.Moments = slices.DeleteFunc(k.Moments, func(m *pb.Moment) bool { return m.Era < explained }); len(k.Moments) == 0 || len(eras) > 0 {
 		return nil
 	}
-	return status.Errorf(status.Held, "the metadata has gone back in time, to before its upgrade was finished, and this store knows a later state: "+
-		"save the metadata with `cairn meta backup`, check the clocks, and restore that or a newer backup with `cairn meta restore`")
+	return errBeforeFinish
 }
+
+var errBeforeFinish = status.New(status.Held, "the metadata has gone back in time, to before its upgrade was finished, and this store knows a later state: "+
+	"save the metadata with `cairn meta backup`, check the clocks, and restore that or a newer backup with `cairn meta restore`")

@@ -28,8 +28,8 @@ const (
 	recordWait  = time.Second            // for a store, and for the last pass of a stopping host
 	recordWarn  = 6                      // failures in a row that are logged
 
-	// A store's last open volume gets a new record when any volume changes, at most this often. Every store can then
-	// prove a revert of the metadata, and the first one to return keeps it from reusing the IDs on the others.
+	// A store's last open volume gets a new record when any volume or host changes, at most this often. Every store can
+	// then prove a revert of the metadata, and the first one to return keeps it from reusing the IDs on the others.
 	witnessEvery = 10 * time.Second
 
 	// If only its chunk map changes, a volume's record rests this long for each chunk times its members. That
@@ -47,7 +47,7 @@ type storeRecords struct {
 	// These belong to keep.
 	witness   ids.VolumeID // its record is rewritten even if it is current; 0 for none
 	witnessed time.Time
-	owed      bool                  // a volume has changed since then
+	owed      bool                  // a volume or a host has changed since then
 	closed    map[ids.VolumeID]bool // known volumes that get no record until they change
 }
 
@@ -68,8 +68,9 @@ type volumeRecords struct {
 	asked chan recordRequest
 	ended chan struct{} // closed when keep takes no more requests
 
-	mu      sync.Mutex // guards these three
+	mu      sync.Mutex // guards these four
 	changed map[ids.VolumeID]bool
+	hosts   bool // one has changed, or has a new client (client_marks.go)
 	resync  bool
 	watched uint64
 
@@ -127,8 +128,9 @@ func (r *volumeRecords) follow(rep *pb.WatchReply) {
 		if id := c.GetVolume(); id != 0 {
 			r.changed[ids.VolumeID(id)] = true
 		}
+		r.hosts = r.hosts || c.GetHost() != ""
 	}
-	if r.resync || len(r.changed) > 0 {
+	if r.resync || r.hosts || len(r.changed) > 0 {
 		r.signal()
 	}
 }
@@ -175,8 +177,8 @@ func (r *volumeRecords) pause(ctx context.Context) {
 // collect adds to r.due, and returns the volumes that have just changed and the revision of the metadata.
 func (r *volumeRecords) collect() (map[ids.VolumeID]bool, uint64) {
 	r.mu.Lock()
-	changed, resync, watched := r.changed, r.resync, r.watched
-	r.changed, r.resync = map[ids.VolumeID]bool{}, false
+	changed, hosts, resync, watched := r.changed, r.hosts, r.resync, r.watched
+	r.changed, r.hosts, r.resync = map[ids.VolumeID]bool{}, false, false
 	r.mu.Unlock()
 	for _, s := range r.h.stores {
 		if old := s.records.known; s.records.grown.Swap(false) || resync && old != nil {
@@ -189,7 +191,7 @@ func (r *volumeRecords) collect() (map[ids.VolumeID]bool, uint64) {
 		}
 		maps.DeleteFunc(s.records.closed, func(id ids.VolumeID, _ bool) bool { return changed[id] || !s.records.known[id] })
 		rest := witnessEvery - time.Since(s.records.witnessed)
-		if !s.records.owed && len(changed) > 0 && len(s.records.known) > 0 && r.h.hasEras() {
+		if !s.records.owed && (hosts || len(changed) > 0) && len(s.records.known) > 0 && r.h.hasEras() {
 			if s.records.owed = true; rest > 0 {
 				time.AfterFunc(rest, r.signal)
 			}

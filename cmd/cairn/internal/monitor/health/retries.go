@@ -50,7 +50,7 @@ func retryHealth(w *Cluster) (out []Finding) {
 				f.Next = ListNBDClients + ", or remove [nbd_tcp]; then restart the host"
 			case r.Kind == NBDForgotten:
 				f.Code, f.Since, f.What, f.Means = "nbd-clients", "", "admit NBD clients over TCP", "an old client could get another volume of the same name"
-				f.Next = "stop its TCP clients that are not connected, then run `cairn volume attach VOLUME --forget-clients` for any of its volumes"
+				f.Next = fmt.Sprintf("stop its TCP clients that are not connected, then run `cairn volume attach VOLUME --host %s --forget-clients` for any of its volumes", h.Name)
 			case r.Kind == NBDUnlisted:
 				f.Code, f.Since, f.What = "nbd-clients", "", "restrict NBD over TCP"
 				f.Means = "every client can open all attached volumes until the upgrade is finished, and none can afterwards"
