@@ -54,6 +54,7 @@ var fuzzed = map[string]string{
 	"netplane/bird FuzzAnswers":       "BIRD's replies",
 	"netplane/keyring FuzzRecords":    "encrypted records of a data connection",
 	"vmhook/internal/dhcp FuzzAnswer": "DHCP requests from guests",
+	"proto/wire FuzzBlockSum":         "blocks, for the checksum in assembly",
 	"proto/wire FuzzDecode":           "frames between gateways and stores",
 	"vmhook/seed FuzzYAML":            "cloud-init user data, and a seed's meta-data",
 	"vmhook/seed FuzzRenew":           "the directory of a cloud-init seed",
