@@ -117,7 +117,7 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			case s.stopped():
 				out.fail(c, q.Kind, q.ID, s.refusal())
 			default:
-				if err := s.serve(c, q, out); err != nil {
+				if err := s.serveNew(c, q, out); err != nil {
 					s.fail(err, out)
 					out.fail(c, q.Kind, q.ID, s.failed)
 				}
@@ -133,7 +133,25 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 	out.recycle()
 }
 
-// check validates a request's limits and the checksums of its data.
+// serveNew is serve for a request that still refers to its sender's memory. A lent write is copied before
+// its sender can recall it. One that was recalled may be changing, so it is copied first and then verified.
+func (s *Store) serveNew(c *caller, q *wire.Request, out *outbox) (err error) {
+	if q.Kind != wire.Write {
+		return s.serve(c, q, out)
+	}
+	if q.Loan.Use(func() bool { err = s.serve(c, q, out); return true }) {
+		return err
+	}
+	late := *q
+	late.Data, late.Loan = slices.Clone(q.Data), nil
+	if bad := checkWrite(&late); bad != nil {
+		out.fail(c, q.Kind, q.ID, bad)
+		return nil
+	}
+	return s.serve(c, &late, out)
+}
+
+// check validates a request's limits, and the checksums of its data unless that is lent.
 func (s *Store) check(q *wire.Request) error {
 	if q.Store != s.super.ID && !q.Store.IsZero() {
 		return status.Errorf(status.NotFound, "store %s is not here, this is %s", q.Store, s.super.ID)
@@ -180,6 +198,9 @@ func checkWrite(q *wire.Request) error {
 	if q.Version == 0 || q.Count == 0 || q.Count > wire.MaxIO || len(q.Sums) != int(q.Count) || len(q.Data) != int(q.Count)*blockBytes ||
 		len(q.Tags) != 0 && len(q.Tags) != int(q.Count) {
 		return status.Errorf(status.Invalid, "write request of %d blocks with %d checksums, %d tags and %d bytes, at version %s", q.Count, len(q.Sums), len(q.Tags), len(q.Data), q.Version)
+	}
+	if q.Loan != nil {
+		return nil
 	}
 	for i, sum := range q.Sums {
 		b := q.Block + ids.Block(i)
@@ -341,7 +362,7 @@ func (s *Store) abandoned(h *held) bool {
 // keep returns a copy of a request that has to wait.
 func (s *Store) keep(c *caller, q *wire.Request) *held {
 	h := &held{c, *q}
-	h.q.Data, h.q.Into = slices.Clone(q.Data), nil
+	h.q.Data, h.q.Into, h.q.Loan = slices.Clone(q.Data), nil, nil
 	h.q.Sums, h.q.Tags, h.q.Entries = slices.Clone(q.Sums), slices.Clone(q.Tags), slices.Clone(q.Entries)
 	s.waitingBytes += h.bytes()
 	return h

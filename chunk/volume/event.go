@@ -29,7 +29,8 @@ const (
 // unless it is all zeros.
 const copyBlocks = 16
 
-// Op is one client operation. The engine owns the Op and its Data until the Op appears in Out.Done.
+// Op is one client operation. The engine owns the Op and its Data until the Op appears in Out.Done. Data must
+// not be a guest's memory, which could change after it was checksummed.
 type Op struct {
 	Kind OpKind
 	FUA  bool // complete only once durable

@@ -24,6 +24,7 @@ type payload struct {
 
 	text *ciphertext // nil if the write is unencrypted
 	sums []uint32
+	loan wire.Loan // of data, to a store in this process
 }
 
 // Prepare completes the requests in o.Sends. The driver must call it before it sends them, and needs no
@@ -61,12 +62,18 @@ func (p *payload) data() []byte {
 	return p.plain
 }
 
-// prepare fills in the payload, or waits for the goroutine that is doing so. That must happen before the
-// client gets its buffer back: later contents would get a valid checksum.
+// prepare fills in the payload, or waits for the goroutine that is doing so.
 func (p *payload) prepare() {
 	if p.plain != nil {
 		p.once.Do(p.fill)
 	}
+}
+
+// release must precede the return of the client's buffer. Its later contents would otherwise get a valid
+// checksum, or be stored without verification.
+func (p *payload) release() {
+	p.prepare()
+	p.loan.Recall()
 }
 
 func (p *payload) fill() {
@@ -86,7 +93,7 @@ func (p *payload) fill() {
 // sent yet.
 func (e *Engine) releaseBuffers() {
 	for _, j := range e.inFlight.all() {
-		j.payload.prepare()
+		j.payload.release()
 	}
 	for _, r := range e.replicas {
 		for i := range r.slots {

@@ -2,6 +2,7 @@ package volume
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -22,6 +23,40 @@ func TestLateSendDoesNotChecksumAReusedBuffer(t *testing.T) {
 	late.Prepare()
 	if q := late.Sends[0].Req; q.Sums[0] == wire.BlockSum(q.Volume, q.Chunk, q.Layer, q.Block, q.Version, q.Data) {
 		t.Error("a store would accept the later contents of the buffer")
+	}
+}
+
+// A local store does not verify a lent write, so the loan must end before the client gets its buffer back.
+func TestAbandonedWriteRecallsItsBuffer(t *testing.T) {
+	for _, fenced := range []bool{false, true} {
+		w := filled(t, 1, 4)
+		w.e.replicas[0].local = true
+		var late, next Out
+		w.e.Step(w.now, &Submit{[]*Op{{Kind: OpWrite, Len: ids.BlockSize, Data: bytes.Repeat([]byte{99}, ids.BlockSize)}}}, &late)
+		late.Prepare()
+		var loan *wire.Loan
+		for _, send := range late.Sends {
+			if lent := send.Req.Loan != nil; lent != (send.Replica == 0) {
+				t.Fatalf("replica %d: lent is %v", send.Replica, lent)
+			} else if lent {
+				loan = send.Req.Loan
+			}
+		}
+		store := func() bool { return true }
+		if !loan.Use(store) {
+			t.Fatal("the store may not use the buffer")
+		}
+		if fenced {
+			w.e.Step(w.now, &Fence{Why: "closed"}, &next)
+		} else {
+			j := w.e.inFlight.all()[0] // as if the local replica had been excluded, and the others had replied
+			j.need &^= 1 << slices.Index(j.c.replicas, w.e.replicas[0])
+			j.have, w.e.out = j.need, &next
+			w.e.check(j)
+		}
+		if len(next.Done) != 1 || loan.Use(store) {
+			t.Errorf("fenced %v: %d operations have ended, and the store may use the buffer: %v", fenced, len(next.Done), loan.Use(store))
+		}
 	}
 }
 

@@ -195,6 +195,8 @@ func (e *Engine) sendJob(j *job, pos int) {
 		}
 		if !j.c.required(pos) {
 			q.Flags = 0
+		} else if r.local {
+			q.Loan = &j.payload.loan
 		}
 	}
 	if j.durable && r.inSync && j.c.required(pos) {
@@ -273,7 +275,7 @@ func (e *Engine) check(j *job) {
 
 // finish removes the job from its chunk, finishes its piece and resumes its waiters.
 func (e *Engine) finish(j *job, k status.Kind) {
-	j.payload.prepare()
+	j.payload.release()
 	j.done = true
 	e.openJobs--
 	for i, o := range j.c.jobs {

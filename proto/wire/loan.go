@@ -1,10 +1,10 @@
-// This file lets the sender of a read take back the buffer that it has lent to a store.
+// This file lets the sender of a request take back the buffer that it has lent to a store.
 
 package wire
 
 import "sync"
 
-// Loan guards Request.Into. A sender that gives up on a slow store completes the read from another, and
+// Loan guards Request.Into or Request.Data. A sender that gives up on a slow store completes without it, and
 // the buffer may then be reused. A nil Loan is never recalled.
 type Loan struct {
 	mu       sync.Mutex

@@ -293,7 +293,10 @@ type Request struct {
 	// Into, if long enough, receives a Read's data, and Reply.Data is then a slice of it. It is not
 	// sent over the network.
 	Into []byte
-	Loan *Loan // of Into
+	// Loan guards Into, or the Data of a Write. For a Write, the sender promises that it has computed Sums
+	// from this very memory, and that nothing can change it before Recall. A store then need not verify them.
+	// It is not sent over the network.
+	Loan *Loan
 }
 
 // Reply answers the request with the same ID.
