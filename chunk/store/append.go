@@ -148,6 +148,7 @@ func (s *Store) beginBatch() {
 	g.last = s.lsn
 	s.batch = batchHead{opening: s.opening, mark: s.super.mark(), gen: s.open.gen, lsn: s.lsn, at: s.locate(s.open, s.open.tail)}
 	s.batch.begin(g.buf[head:])
+	g.seg.noteBatch()
 	g.seg.tail++
 	if s.inHead {
 		s.batch.flags = flagHead // the head already lists all durable versions
@@ -212,7 +213,7 @@ func (s *Store) openSegment() error {
 	s.pruneGaps()
 	s.group = nil
 	g.state, g.gen, g.opening, g.tail, g.written, g.markRecords, g.retry = segOpen, s.lsn+1, s.opening, 0, 0, 0, backoff{}
-	s.open = g
+	s.open, g.starts = g, nil
 	return s.writeHead()
 }
 

@@ -13,7 +13,7 @@ import (
 // This file implements log compaction, one segment at a time:
 //
 //  1. Pick the closed segment with the best ratio of space freed to data moved.
-//  2. Read a window of it with one disk operation, and verify its blocks.
+//  2. Read a window of it with one disk operation, and verify its live blocks. Dead stretches are skipped.
 //  3. Append the blocks that the index still points to, with their versions and checksums.
 //     This makes their old locations dead.
 //  4. Once the copies are written, continue with the next window. After the last one nothing
@@ -27,6 +27,8 @@ import (
 const (
 	// windowBlocks is large enough for the largest batch.
 	windowBlocks = 1 + maxRun + 25
+	// stretchBlocks is the least distance between two of a segment's starts.
+	stretchBlocks = 256
 )
 
 var (
@@ -56,6 +58,7 @@ type compaction struct {
 
 	// These describe the window, and belong to its read while that is in flight.
 	first, gen uint64 // its first disk block, and the victim's gen
+	dead       [windowBlocks]bool
 	intact     [windowBlocks]bool
 	unreadable []uint64 // disk blocks of the window; buf has zeros in their place
 }
@@ -100,12 +103,12 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	if s.written < c.staged {
 		return nil
 	}
-	n := min(windowBlocks, c.victim.tail-c.at)
+	var n uint32
 	if !c.paced() {
-		c.budget = 0
+		n, c.budget = c.placeWindow(windowBlocks), 0
 	} else if c.pacer.ready(s) {
 		c.pacer.begin(s)
-		n = min(n, max(smallWindow, c.next))
+		n = c.placeWindow(smallWindow)
 		c.budget -= int(n)
 	} else {
 		return nil
@@ -126,6 +129,40 @@ func (c *compaction) step(out *outbox, tick bool) error {
 		c.windowRead(buf, nil, err)
 	}))
 	return nil
+}
+
+// placeWindow returns the length of the next window, which exceeds most only if its first batch does. It leaves
+// out the stretches at both ends that hold nothing live. Marks could be in any batch.
+func (c *compaction) placeWindow(most uint32) uint32 {
+	g := c.victim
+	starts := g.starts
+	if g.marks > 0 {
+		starts = nil
+	}
+	first := c.at
+	for first < g.tail && !g.counts(first) {
+		first++
+	}
+	if i, _ := slices.BinarySearch(starts, uint16(first)); i > 0 && uint32(starts[i-1]) > c.at {
+		c.at, c.next = uint32(starts[i-1]), 0
+	}
+	n, end := min(max(most, c.next), windowBlocks, g.tail-c.at), uint32(0)
+	for i := range n {
+		if c.dead[i] = !g.counts(c.at + i); !c.dead[i] {
+			end = c.at + i + 1
+		}
+	}
+	if i, _ := slices.BinarySearch(starts, uint16(end)); end > 0 && i < len(starts) {
+		n = min(n, uint32(starts[i])-c.at)
+	}
+	return n
+}
+
+// noteBatch is called when a batch begins at the tail.
+func (g *segment) noteBatch() {
+	if n := len(g.starts); n == 0 || g.tail >= uint32(g.starts[n-1])+stretchBlocks {
+		g.starts = append(g.starts, uint16(g.tail))
+	}
 }
 
 // readAround reads a window without its bad sectors. It gives up if the whole disk or window fails.
@@ -263,7 +300,7 @@ func (c *compaction) windowRead(buf []byte, unreadable []uint64, err error) {
 	s.unlock(&out)
 }
 
-// verify notes which blocks of a window match their checksums. It runs without the lock, which it would
+// verify notes which live blocks of a window match their checksums. It runs without the lock, which it would
 // hold for most of a millisecond.
 func (c *compaction) verify(buf []byte) {
 	clear(c.intact[:])
@@ -276,7 +313,7 @@ func (c *compaction) verify(buf []byte) {
 		_ = eachRecord(b, &h, func(r *record, data uint32) error { // copy reports a batch that does not decode
 			for i := uint32(0); r.kind == kindData && i < r.count; i++ {
 				at := pos + 1 + data + i
-				c.intact[at] = r.holds(i, buf[at*blockBytes:][:blockBytes])
+				c.intact[at] = !c.dead[at] && r.holds(i, buf[at*blockBytes:][:blockBytes])
 			}
 			return nil
 		})

@@ -35,9 +35,11 @@ func (s *Store) bit(g *segment, loc uint64) (word int, mask uint64) {
 // counted reports whether the bit of a disk block is set.
 func (s *Store) counted(loc uint64) bool {
 	g := s.segOf(loc)
-	word, mask := s.bit(g, loc)
-	return g.bitmap != nil && g.bitmap[word]&mask != 0
+	return g.counts(uint32(loc - s.base(g)))
 }
+
+// counts reports whether the bit of a block of the segment is set.
+func (g *segment) counts(at uint32) bool { return g.bitmap != nil && g.bitmap[at/64]>>(at%64)&1 != 0 }
 
 // count adds n entries like e, which are all in one segment, to that segment's counters. Data blocks are consecutive.
 func (s *Store) count(e entry, n uint32) {

@@ -42,6 +42,7 @@ type segment struct {
 	written uint32 // blocks written to the disk
 	live    uint32
 	bitmap  []uint64 // of the blocks in live; may be nil if there are none
+	starts  []uint16 // of some batches, ascending; nil if an earlier opening wrote the segment
 	marks   uint64
 	// markRecords is the number of records that originally held those marks.
 	markRecords uint32
@@ -159,7 +160,7 @@ func (s *Store) restockWith(g *segment) (surplus *segment) {
 
 // freed marks a segment as free and appends it to list.
 func (s *Store) freed(g *segment, list *[]*segment) {
-	g.state, g.gen, g.tail, g.written, g.bitmap, g.used = segFree, 0, 0, 0, nil, false
+	g.state, g.gen, g.tail, g.written, g.bitmap, g.starts, g.used = segFree, 0, 0, 0, nil, nil, false
 	*list = append(*list, g)
 	s.compact.blocked = false
 }

@@ -1,0 +1,53 @@
+package store
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// readCounter counts the bytes that are read from a disk.
+type readCounter struct {
+	disk.Disk
+	bytes int
+}
+
+func (d *readCounter) Submit(op *disk.Op) {
+	if op.Kind == disk.Read {
+		d.bytes += len(op.Bufs[0])
+	}
+	d.Disk.Submit(op)
+}
+
+// One block in the middle of a segment is live. A tombstone in a dead stretch must survive too.
+func TestCompactionSkipsDeadStretches(t *testing.T) {
+	for _, tombstone := range []bool{false, true} {
+		s := openSick(t, manyWindowsMem(t))
+		victim := s.open
+		for n := uint64(1); s.open == victim; n++ {
+			mustOK(t, ask(s.Store, put(2, 0, 100, ids.MakeVersion(1, n), n)))
+			if n == 5 && tombstone {
+				mustOK(t, ask(s.Store, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 1, Block: 1, Count: 1, Version: 7}))
+			} else if n == 20 {
+				mustOK(t, ask(s.Store, put(1, 0, 1, 7, 77)))
+			}
+		}
+		mustOK(t, ask(s.Store, put(2, 0, 100, ids.MakeVersion(2, 1), 0)))
+		d := &readCounter{Disk: s.disk}
+		s.disk, s.now = d, nil
+		if s.wait(5 * time.Second); victim.state != segFree {
+			t.Fatalf("tombstone %v: the segment has %d live blocks and %d marks", tombstone, victim.live, victim.marks)
+		}
+		if !tombstone && d.bytes > 2*stretchBlocks*blockBytes {
+			t.Errorf("compaction has read %d blocks to move one", d.bytes/blockBytes)
+		}
+		r := mustOK(t, ask(s.Store, wire.Request{Kind: wire.Read, Flags: wire.FlagEntries, Volume: 1, Chunk: 1, Count: 2}))
+		if !bytes.Equal(r.Data[:blockBytes], blockOf(77)) || (r.Entries[1].Kind == wire.EntryZero) != tombstone {
+			t.Errorf("tombstone %v: wrong data, or the entries %+v", tombstone, r.Entries)
+		}
+	}
+}
