@@ -315,6 +315,7 @@ func TestCompactionPinsVictimDuringRead(t *testing.T) {
 	}
 	mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1}))
 	s.disk, s.now = hide{d}, nil
+	s.defrag.requests = 0 // a busy store would postpone compaction
 	s.Step(time.Second)
 	victim := s.compact.victim
 	if victim == nil || len(d.reading) != 1 {

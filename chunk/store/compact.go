@@ -29,6 +29,8 @@ const (
 	windowBlocks = 1 + maxRun + 25
 	// stretchBlocks is the least distance between two of a segment's starts.
 	stretchBlocks = 256
+	// maxPostponed limits the extra space that a store takes while it postpones compaction, in blocks.
+	maxPostponed = 2 << 30 / blockBytes
 )
 
 var (
@@ -76,6 +78,20 @@ func (c *compaction) paced() bool {
 	return s.guestsCommit() && s.defrag.quiet > 0 && len(s.waiting) == 0 && s.freeSegments() > reserveWrites
 }
 
+// postponed reports whether compaction should wait until a busy store is quiet. More of the blocks are dead by
+// then. The wait is bounded in space, because a thin store takes that from its file system.
+func (c *compaction) postponed() bool {
+	s := c.s
+	if s.defrag.quiet > 0 || s.low() || s.starved || s.freeSegments() < len(s.segs)/4*3 || s.tooManyDrops() {
+		return false
+	}
+	size := uint64(s.super.segBlocks)
+	return uint64(len(s.segs)-s.freeSegments())*size <= s.narrowBlocks()+min(uint64(len(s.segs))*size/16, maxPostponed)
+}
+
+// narrowBlocks returns the space up to which only segments that are mostly dead are worth compacting.
+func (s *Store) narrowBlocks() uint64 { return s.live + s.live/2 + 4*uint64(s.super.segBlocks) }
+
 // step makes progress if it can. Unless space is low, it reads one large window's worth per tick.
 func (c *compaction) step(out *outbox, tick bool) error {
 	s := c.s
@@ -88,7 +104,9 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	if c.victim != nil && c.victim.state != segClosed {
 		c.end() // all of its blocks were overwritten meanwhile
 	}
-	c.blocked = c.blocked && !tick
+	if c.blocked = c.blocked && !tick; c.postponed() {
+		return nil
+	}
 	if c.victim == nil {
 		if c.idle = true; c.blocked {
 			return nil
@@ -267,7 +285,7 @@ func (c *compaction) buildShortlist() {
 			c.list = c.list[:min(len(c.list), shortlist)]
 		}
 	}
-	c.wide = used > s.live+s.live/2+4*uint64(s.super.segBlocks)
+	c.wide = used > s.narrowBlocks()
 }
 
 // yield returns the benefit-to-cost ratio of compacting a segment. Old segments are preferred,

@@ -51,3 +51,29 @@ func TestCompactionSkipsDeadStretches(t *testing.T) {
 		}
 	}
 }
+
+// Each tick's writes fill a segment, and leave one of its blocks live.
+func TestCompactionWaitsWhileAnEmptyStoreIsBusy(t *testing.T) {
+	const segments = 320
+	s, want := openSick(t, formatSegments(t, segments)), model{}
+	load := func(from, to ids.Block) Usage {
+		for b := from; b < to; b++ {
+			writeBlocks(t, s.Store, want, b, b+1, 100)
+			for i := range uint64(quietRequests) {
+				mustOK(t, ask(s.Store, put(testChunks+1, 0, 1, ids.MakeVersion(1, uint64(b)*quietRequests+i+1), i)))
+			}
+			s.wait(100 * time.Millisecond)
+		}
+		return s.Usage()
+	}
+	if u := load(0, 12); u.CopiedBytes > 0 {
+		t.Errorf("compaction competes with the writes: %+v", u)
+	}
+	if s.wait(5 * time.Second); s.Usage().DebtBytes > testSeg {
+		t.Errorf("compaction does not catch up on a quiet store: %+v", s.Usage())
+	}
+	if u := load(12, 120); u.Segments-u.FreeSegments > segments/8 {
+		t.Errorf("a store that stays busy keeps growing: %+v", u)
+	}
+	s.wantIntact(t, want, 0)
+}
