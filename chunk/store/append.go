@@ -278,22 +278,29 @@ func (s *Store) wrote(g *group, err error) {
 		s.written = g.last
 		g.seg.written = g.start + uint32(len(g.buf)/blockBytes)
 		must(g.seg.written <= g.seg.tail && g.seg.tail <= s.super.segBlocks, "a segment was written beyond its end")
-		for _, a := range g.done {
-			out.reply(a.c, a.rep)
-		}
+		g.answerAll(out)
 		for _, r := range g.waiting {
 			if s.lookupAgain(r, out) == errMiss {
 				s.await(func(out *outbox) error { return s.lookupAgain(r, out) })
 			}
 		}
 		if len(s.spares) < keptSpares {
-			g.buf, g.heads, g.done, g.waiting = nil, g.heads[:0], emptied(g.done), nil
+			g.buf, g.heads, g.waiting = nil, g.heads[:0], nil
 			s.spares = append(s.spares, g)
 		}
 		s.proceed(out)
 	}
 	s.unlock(out)
 	out.recycle()
+}
+
+// answerAll sends the replies that were waiting for the group.
+func (g *group) answerAll(out *outbox) {
+	out.replies = slices.Grow(out.replies, len(g.done))
+	for _, a := range g.done {
+		out.reply(a.c, a.rep)
+	}
+	g.done = emptied(g.done)
 }
 
 // abandon fails all requests that were waiting for the group.

@@ -29,10 +29,7 @@ func (s *Store) keepPartial(out *outbox) bool {
 		s.habit.wrote()
 	}
 	g.kept = b.records
-	for _, a := range g.done {
-		out.reply(a.c, a.rep)
-	}
-	g.done = emptied(g.done)
+	g.answerAll(out)
 	return true
 }
 

@@ -69,7 +69,6 @@ func (e *Engine) findRoom(j *job) bool {
 	if j.zero() || j.placed {
 		return true
 	}
-	s := &spaceCheck{job: j}
 	var short []*replica
 	for pos, r := range j.c.replicas {
 		if r.space.room <= e.plenty() || !r.writable() {
@@ -85,7 +84,8 @@ func (e *Engine) findRoom(j *job) bool {
 	if len(short) == 0 {
 		return true
 	}
-	s.asked, e.full.checks = slices.Clone(short), append(e.full.checks, s)
+	s := &spaceCheck{job: j, asked: slices.Clone(short)}
+	e.full.checks = append(e.full.checks, s)
 	e.window.used[j.lane] += j.cost // so that no more writes rely on one report of space than may be in flight
 	top := e.layers.top
 	for _, r := range short {
