@@ -184,8 +184,18 @@ func (s *Stage) place(op *Op) (at int64, fits bool) {
 	if int64(len(data)) > bytes {
 		return 0, false
 	}
-	copy(s.mem.ring[at:], data)
+	Copy(s.mem.ring[at:], data)
 	return at, true
+}
+
+// Copy is copy for the data of a write; the slices must not overlap. On many CPUs the built-in bypasses the
+// caches from 1 MiB on, which takes longer for memory that is reused as soon as the stage's.
+func Copy(to, from []byte) {
+	const piece = 256 << 10
+	for n := min(len(to), len(from)); n > 0; n -= piece {
+		k := copy(to, from[:min(n, piece)])
+		to, from = to[k:], from[k:]
+	}
 }
 
 // position returns where b starts in the ring, if it came from Buffer.

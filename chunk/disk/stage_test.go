@@ -214,3 +214,18 @@ func TestFaultyAllowsPartialWritesWithoutWriteRules(t *testing.T) {
 		t.Error("a partial write bypasses the rule")
 	}
 }
+
+func TestCopy(t *testing.T) {
+	from := make([]byte, 1<<20+Align)
+	for i := range from {
+		from[i] = byte(i%251 + 1)
+	}
+	for _, n := range []int{0, 1, 256<<10 - 1, 256 << 10, 256<<10 + 1, 1 << 20} {
+		short, long := make([]byte, n), make([]byte, len(from))
+		Copy(short, from)
+		Copy(long, from[:n])
+		if !bytes.Equal(short, from[:n]) || !bytes.Equal(long[:n], short) || long[n] != 0 {
+			t.Errorf("a copy of %d bytes is wrong", n)
+		}
+	}
+}

@@ -472,5 +472,5 @@ func (w *run) fill(r *record, to []byte) {
 	for j, tag := range w.tags.part(i, i+int(r.count)) {
 		copy(r.payload[sumBytes*int(r.count)+tagBytes*j:], tag[:])
 	}
-	copy(to, w.data[i*blockBytes:])
+	disk.Copy(to, w.data[i*blockBytes:])
 }
