@@ -148,6 +148,7 @@ func (s *Store) beginBatch() {
 	g.last = s.lsn
 	s.batch = batchHead{opening: s.opening, mark: s.super.mark(), gen: s.open.gen, lsn: s.lsn, at: s.locate(s.open, s.open.tail)}
 	s.batch.begin(g.buf[head:])
+	g.seg.noteBatch()
 	g.seg.tail++
 	if s.inHead {
 		s.batch.flags = flagHead // the head already lists all durable versions
@@ -212,7 +213,7 @@ func (s *Store) openSegment() error {
 	s.pruneGaps()
 	s.group = nil
 	g.state, g.gen, g.opening, g.tail, g.written, g.markRecords, g.retry = segOpen, s.lsn+1, s.opening, 0, 0, 0, backoff{}
-	s.open = g
+	s.open, g.starts = g, nil
 	return s.writeHead()
 }
 
@@ -277,22 +278,29 @@ func (s *Store) wrote(g *group, err error) {
 		s.written = g.last
 		g.seg.written = g.start + uint32(len(g.buf)/blockBytes)
 		must(g.seg.written <= g.seg.tail && g.seg.tail <= s.super.segBlocks, "a segment was written beyond its end")
-		for _, a := range g.done {
-			out.reply(a.c, a.rep)
-		}
+		g.answerAll(out)
 		for _, r := range g.waiting {
 			if s.lookupAgain(r, out) == errMiss {
 				s.await(func(out *outbox) error { return s.lookupAgain(r, out) })
 			}
 		}
 		if len(s.spares) < keptSpares {
-			g.buf, g.heads, g.done, g.waiting = nil, g.heads[:0], emptied(g.done), nil
+			g.buf, g.heads, g.waiting = nil, g.heads[:0], nil
 			s.spares = append(s.spares, g)
 		}
 		s.proceed(out)
 	}
 	s.unlock(out)
 	out.recycle()
+}
+
+// answerAll sends the replies that were waiting for the group.
+func (g *group) answerAll(out *outbox) {
+	out.replies = slices.Grow(out.replies, len(g.done))
+	for _, a := range g.done {
+		out.reply(a.c, a.rep)
+	}
+	g.done = emptied(g.done)
 }
 
 // abandon fails all requests that were waiting for the group.
@@ -464,5 +472,5 @@ func (w *run) fill(r *record, to []byte) {
 	for j, tag := range w.tags.part(i, i+int(r.count)) {
 		copy(r.payload[sumBytes*int(r.count)+tagBytes*j:], tag[:])
 	}
-	copy(to, w.data[i*blockBytes:])
+	disk.Copy(to, w.data[i*blockBytes:])
 }

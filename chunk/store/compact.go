@@ -13,7 +13,7 @@ import (
 // This file implements log compaction, one segment at a time:
 //
 //  1. Pick the closed segment with the best ratio of space freed to data moved.
-//  2. Read a window of it with one disk operation, and verify its blocks.
+//  2. Read a window of it with one disk operation, and verify its live blocks. Dead stretches are skipped.
 //  3. Append the blocks that the index still points to, with their versions and checksums.
 //     This makes their old locations dead.
 //  4. Once the copies are written, continue with the next window. After the last one nothing
@@ -27,6 +27,10 @@ import (
 const (
 	// windowBlocks is large enough for the largest batch.
 	windowBlocks = 1 + maxRun + 25
+	// stretchBlocks is the least distance between two of a segment's starts.
+	stretchBlocks = 256
+	// maxPostponed limits the extra space that a store takes while it postpones compaction, in blocks.
+	maxPostponed = 2 << 30 / blockBytes
 )
 
 var (
@@ -56,6 +60,7 @@ type compaction struct {
 
 	// These describe the window, and belong to its read while that is in flight.
 	first, gen uint64 // its first disk block, and the victim's gen
+	dead       [windowBlocks]bool
 	intact     [windowBlocks]bool
 	unreadable []uint64 // disk blocks of the window; buf has zeros in their place
 }
@@ -73,6 +78,20 @@ func (c *compaction) paced() bool {
 	return s.guestsCommit() && s.defrag.quiet > 0 && len(s.waiting) == 0 && s.freeSegments() > reserveWrites
 }
 
+// postponed reports whether compaction should wait until a busy store is quiet. More of the blocks are dead by
+// then. The wait is bounded in space, because a thin store takes that from its file system.
+func (c *compaction) postponed() bool {
+	s := c.s
+	if s.defrag.quiet > 0 || s.low() || s.starved || s.freeSegments() < len(s.segs)/4*3 || s.tooManyDrops() {
+		return false
+	}
+	size := uint64(s.super.segBlocks)
+	return uint64(len(s.segs)-s.freeSegments())*size <= s.narrowBlocks()+min(uint64(len(s.segs))*size/16, maxPostponed)
+}
+
+// narrowBlocks returns the space up to which only segments that are mostly dead are worth compacting.
+func (s *Store) narrowBlocks() uint64 { return s.live + s.live/2 + 4*uint64(s.super.segBlocks) }
+
 // step makes progress if it can. Unless space is low, it reads one large window's worth per tick.
 func (c *compaction) step(out *outbox, tick bool) error {
 	s := c.s
@@ -85,7 +104,9 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	if c.victim != nil && c.victim.state != segClosed {
 		c.end() // all of its blocks were overwritten meanwhile
 	}
-	c.blocked = c.blocked && !tick
+	if c.blocked = c.blocked && !tick; c.postponed() {
+		return nil
+	}
 	if c.victim == nil {
 		if c.idle = true; c.blocked {
 			return nil
@@ -100,12 +121,12 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	if s.written < c.staged {
 		return nil
 	}
-	n := min(windowBlocks, c.victim.tail-c.at)
+	var n uint32
 	if !c.paced() {
-		c.budget = 0
+		n, c.budget = c.placeWindow(windowBlocks), 0
 	} else if c.pacer.ready(s) {
 		c.pacer.begin(s)
-		n = min(n, max(smallWindow, c.next))
+		n = c.placeWindow(smallWindow)
 		c.budget -= int(n)
 	} else {
 		return nil
@@ -126,6 +147,40 @@ func (c *compaction) step(out *outbox, tick bool) error {
 		c.windowRead(buf, nil, err)
 	}))
 	return nil
+}
+
+// placeWindow returns the length of the next window, which exceeds most only if its first batch does. It leaves
+// out the stretches at both ends that hold nothing live. Marks could be in any batch.
+func (c *compaction) placeWindow(most uint32) uint32 {
+	g := c.victim
+	starts := g.starts
+	if g.marks > 0 {
+		starts = nil
+	}
+	first := c.at
+	for first < g.tail && !g.counts(first) {
+		first++
+	}
+	if i, _ := slices.BinarySearch(starts, uint16(first)); i > 0 && uint32(starts[i-1]) > c.at {
+		c.at, c.next = uint32(starts[i-1]), 0
+	}
+	n, end := min(max(most, c.next), windowBlocks, g.tail-c.at), uint32(0)
+	for i := range n {
+		if c.dead[i] = !g.counts(c.at + i); !c.dead[i] {
+			end = c.at + i + 1
+		}
+	}
+	if i, _ := slices.BinarySearch(starts, uint16(end)); end > 0 && i < len(starts) {
+		n = min(n, uint32(starts[i])-c.at)
+	}
+	return n
+}
+
+// noteBatch is called when a batch begins at the tail.
+func (g *segment) noteBatch() {
+	if n := len(g.starts); n == 0 || g.tail >= uint32(g.starts[n-1])+stretchBlocks {
+		g.starts = append(g.starts, uint16(g.tail))
+	}
 }
 
 // readAround reads a window without its bad sectors. It gives up if the whole disk or window fails.
@@ -230,7 +285,7 @@ func (c *compaction) buildShortlist() {
 			c.list = c.list[:min(len(c.list), shortlist)]
 		}
 	}
-	c.wide = used > s.live+s.live/2+4*uint64(s.super.segBlocks)
+	c.wide = used > s.narrowBlocks()
 }
 
 // yield returns the benefit-to-cost ratio of compacting a segment. Old segments are preferred,
@@ -263,7 +318,7 @@ func (c *compaction) windowRead(buf []byte, unreadable []uint64, err error) {
 	s.unlock(&out)
 }
 
-// verify notes which blocks of a window match their checksums. It runs without the lock, which it would
+// verify notes which live blocks of a window match their checksums. It runs without the lock, which it would
 // hold for most of a millisecond.
 func (c *compaction) verify(buf []byte) {
 	clear(c.intact[:])
@@ -276,7 +331,7 @@ func (c *compaction) verify(buf []byte) {
 		_ = eachRecord(b, &h, func(r *record, data uint32) error { // copy reports a batch that does not decode
 			for i := uint32(0); r.kind == kindData && i < r.count; i++ {
 				at := pos + 1 + data + i
-				c.intact[at] = r.holds(i, buf[at*blockBytes:][:blockBytes])
+				c.intact[at] = !c.dead[at] && r.holds(i, buf[at*blockBytes:][:blockBytes])
 			}
 			return nil
 		})
