@@ -7,8 +7,10 @@
 // chaos/check. [Play] runs a whole scenario with your own workload, and returns its verdict.
 //
 // [Start] leaves the nodes' configuration to `cairn up`. For your own configuration files, call [New], and
-// [Cluster.Add] each [Daemon]. Such nodes have the faults of processes and, with Config.SickDisks, those
-// of stores and power.
+// [Cluster.Add] each [Daemon]. You can also add daemons to a running cluster. They have the same faults.
+//
+// [Cluster.Break] stops and starts a node as its fault requires. Methods such as [Cluster.HideDisk] and
+// [Cluster.Readdress] make only the change, for tests that control the processes themselves.
 //
 // [Process] and [Poll] serve the rigs that also run daemons or servers of their own.
 package cluster
@@ -24,6 +26,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -46,12 +49,12 @@ type Config struct {
 	Builds bool
 
 	Metas int // number of metadata nodes (3)
-	// Faults are those that the test will inject. Start checks and prepares what they need: all but
-	// the faults of processes and those of SickDisks need Isolate.
+	// Faults are those that the test will inject. Start and New check and prepare what they need.
+	// NeedsIsolation tells whether that includes Isolate.
 	Faults fault.Script
 	Seed   uint64 // of the faults' random choices
 	Other  string // the build to which the fault upgrade switches
-	Disks  Disks  // any of them needs Isolate
+	Disks  Disks  // of the hosts of `cairn up`; any of them needs Isolate
 	// SickDisks allows faults of the stores' disks without Isolate, and power cuts as root.
 	SickDisks bool
 
@@ -87,16 +90,26 @@ type Cluster struct {
 
 	up *Daemon // `cairn up`; nil while the cluster is down
 
-	mu    sync.Mutex // guards added
-	added Daemons
+	hub   *hub.Hub // nil if the nodes share this process's network
+	disks sick.Rules
 
-	hub    *hub.Hub // nil if only processes can fail
-	disks  sick.Rules
-	system map[string]*sick.SystemDisk // by node; nil if none can fail
+	changing  sync.Map // node → the fault that is changing its files
+	addrsUsed atomic.Uint32
+
+	mu      sync.Mutex // guards the fields below
+	added   Daemons
+	system  map[string]*sick.SystemDisk // by node
+	closers []func() error              // remove the disks that faults have mounted
 }
 
 // New returns a cluster without processes, which Up or added daemons then give it.
 func New(cfg Config) (*Cluster, error) {
+	if err := cfg.checkMachine(); err != nil {
+		return nil, err
+	}
+	if cfg.NeedsIsolation() && !cell.Inside() {
+		return nil, status.Errorf(status.Unsupported, "faults of networks, disks and power need private namespaces: call cluster.Isolate first, or use `cairn chaos run`")
+	}
 	cfg.Bin = cmp.Or(cfg.Bin, os.Getenv("CAIRN_BIN"))
 	if cfg.Bin == "" {
 		return nil, errors.New("no cairn binary is configured: set Config.Bin or CAIRN_BIN")
@@ -110,17 +123,22 @@ func New(cfg Config) (*Cluster, error) {
 		return nil, fmt.Errorf("cannot find the cairn binary: %w; `make build` builds bin/cairn", err)
 	}
 	cfg.Bin, cfg.Builds = bin, cfg.Builds || cfg.Other != ""
-	c := &Cluster{cfg: cfg, own: cfg.Dir == ""}
+	c := &Cluster{cfg: cfg, own: cfg.Dir == "", system: map[string]*sick.SystemDisk{}}
 	if c.own {
 		// Keep it short: it holds Unix sockets, whose paths are limited to 107 bytes.
 		if c.cfg.Dir, err = os.MkdirTemp("", "cairn-"); err != nil {
 			return nil, fmt.Errorf("cannot create the cluster's directory: %w", err)
 		}
 	}
-	if cfg.SickDisks {
-		if err := c.followDiskRules(); err != nil {
-			return nil, errors.Join(err, c.removeDir())
-		}
+	isolated := cfg.NeedsIsolation() || len(cfg.Faults.Rules) > 0 && cell.Inside()
+	if cfg.SickDisks || isolated {
+		err = c.followDiskRules()
+	}
+	if isolated && err == nil {
+		c.hub, err = hub.New([]string{hub.Self}, cfg.Seed)
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.removeDir())
 	}
 	return c, nil
 }
@@ -130,18 +148,14 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 	if err := cfg.Check(); err != nil {
 		return nil, err
 	}
-	if cfg.NeedsIsolation() && !cell.Inside() {
-		return nil, status.Errorf(status.Unsupported, "faults of networks, disks and power need private namespaces: call cluster.Isolate first, or use `cairn chaos run`")
-	}
 	c, err := New(cfg)
 	if err != nil {
 		return nil, err
 	}
-	up := c.Up
-	if cfg.NeedsIsolation() || len(cfg.Faults.Rules) > 0 && cell.Inside() {
-		up = c.upIsolated
+	if err = c.Up(ctx); err == nil {
+		err = c.setUpDisks(ctx)
 	}
-	if err := up(ctx); err != nil {
+	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
@@ -153,12 +167,22 @@ func (c *Cluster) Dir() string { return c.cfg.Dir }
 // Up runs `cairn up` on the directory and waits for its ready line. Start calls it, and it may be
 // called again after Down.
 func (c *Cluster) Up(ctx context.Context) error {
+	if c.hub != nil {
+		return c.upIsolated(ctx)
+	}
+	return c.runUp(ctx)
+}
+
+func (c *Cluster) runUp(ctx context.Context) error {
 	// cairn writes its nodes' logs to the same directory and ignores other files there.
 	up := &Daemon{Name: "`cairn up`", Program: c.cfg.Bin, Log: filepath.Join(c.Dir(), "log", "up.log"), moreEnv: c.cfg.Env, upArgs: []string{"up", "--dir", c.Dir()}}
 	if c.cfg.Verbatim {
 		up.Log = c.Dir() + ".out"
 	} else {
 		up.upArgs = append(up.upArgs, "--processes", "--hosts", strconv.Itoa(cmp.Or(c.cfg.Hosts, defaultNodes)))
+	}
+	if c.cfg.does(fault.SwapDisks) {
+		up.upArgs = append(up.upArgs, "--stores", "2")
 	}
 	if up.upArgs = append(up.upArgs, c.cfg.Args...); c.cfg.Metas > 0 {
 		up.upArgs = append(up.upArgs, "--meta-nodes", strconv.Itoa(c.cfg.Metas))
@@ -174,10 +198,12 @@ func (c *Cluster) Up(ctx context.Context) error {
 }
 
 // Down runs `cairn down` and waits until all processes of the cluster have exited. It kills any
-// that remain and reports them as an error. Added daemons get SIGTERM instead, and their guests remain.
+// that remain and reports them as an error. Added daemons get SIGTERM first. Without `cairn up`, their
+// guests remain.
 func (c *Cluster) Down() error {
+	added := c.stopAdded()
 	if c.up == nil {
-		return c.stopAdded()
+		return added
 	}
 	up := c.up.Process()
 	ctx, cancel := context.WithTimeout(context.Background(), stopMaxWait)
@@ -196,7 +222,7 @@ func (c *Cluster) Down() error {
 	if err != nil {
 		err = fmt.Errorf("%w\n%s", err, c.Tail())
 	}
-	err = errors.Join(err, up.Stop(stopMaxWait), c.sweep())
+	err = errors.Join(added, err, up.Stop(stopMaxWait), c.sweep())
 	c.up = nil
 	return err
 }
@@ -213,14 +239,21 @@ func (c *Cluster) Abort() error {
 // Close stops the cluster, and removes the directory unless Config named it.
 func (c *Cluster) Close() error {
 	err := c.Down()
-	for _, d := range c.system {
-		err = errors.Join(err, d.Close())
+	for _, unmount := range slices.Backward(c.closers) {
+		err = errors.Join(err, unmount())
 	}
 	if c.hub != nil {
 		err = errors.Join(err, c.hub.Close())
 	}
-	c.system, c.hub = nil, nil
+	c.closers, c.hub = nil, nil
+	clear(c.system)
 	return errors.Join(err, c.removeDir())
+}
+
+func (c *Cluster) closeLater(unmount func() error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closers = append(c.closers, unmount)
 }
 
 func (c *Cluster) removeDir() error {
@@ -313,7 +346,7 @@ func hasPath(args, dir string) bool {
 func (c *Cluster) Tail() string { return c.tail(c.up) }
 
 func (c *Cluster) tail(up *Daemon) (text string) {
-	if added := c.Daemons(""); len(added) > 0 {
+	if added := c.Daemons(""); len(added) > 0 && up == nil {
 		return added.Logs()
 	}
 	if up != nil && c.cfg.Verbatim {

@@ -19,11 +19,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// batchMagic starts every block of a store's log that is not guest data (docs/dev/formats.md). A
-// store that loses such a block cannot know what it lost, and is compared with its peers in full.
-const batchMagic = "CBAT"
-
 // flipBits flips one bit in each of n allocated blocks of a file, optionally only in guest data and the index.
+// A store that loses another block cannot know what it lost, and is compared with its peers in full.
 func flipBits(t *testing.T, name string, rng *rand.Rand, n int, guestsOnly bool) {
 	t.Helper()
 	f, err := os.OpenFile(name, os.O_RDWR, 0)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/BurntSushi/toml"
 
+	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/status"
@@ -41,11 +42,14 @@ type Daemon struct {
 	Wrapper []string // a command prefix that executes the rest without forking, such as nsenter
 	Via     Starter  // starts it on a thread in other namespaces; may be nil
 
+	// SystemDir is the directory that a fault of the system disk hits. It must be on the file system of the
+	// cluster's directory, and hold no store (the configured dir).
+	SystemDir   string
 	StopTimeout time.Duration // (30 seconds)
 
 	upArgs  []string // not nil: it is `cairn up` with these arguments
 	moreEnv []string
-	sick    bool                    // it is a host that follows the cluster's disk rules
+	cluster *Cluster                // nil unless it was added to one
 	run     string                  // the directory of its pid file and boot ID; "" if it has none
 	process atomic.Pointer[Process] // nil before Start and after Stop
 }
@@ -57,6 +61,11 @@ func (d *Daemon) Start() error {
 	}
 	if err := errors.Join(d.checkName(), os.MkdirAll(filepath.Dir(d.Log), 0o700)); err != nil {
 		return err
+	}
+	if d.cluster != nil {
+		if err := d.cluster.equip(d); err != nil {
+			return err
+		}
 	}
 	p, err := StartDaemon(d.command(), d.Log, d.Via)
 	if err != nil {
@@ -70,7 +79,7 @@ func (d *Daemon) Start() error {
 
 // checkName refuses a host that the faults of its disks would silently miss, because they find it by its name.
 func (d *Daemon) checkName() error {
-	if !d.sick {
+	if d.cluster == nil || d.cluster.disks.File == "" || d.Kind != fault.KindHost {
 		return nil
 	}
 	configured := struct{ Name string }{d.Name}
@@ -87,7 +96,12 @@ func (d *Daemon) command() *exec.Cmd {
 		args, orphaned = d.upArgs, syscall.SIGTERM // it then stops its nodes
 	}
 	line := slices.Concat(d.Wrapper, []string{d.Program}, args)
-	if boot := filepath.Join(d.run, d.node()+".boot"); d.run != "" && exists(boot) {
+	if machine := d.nodeFile("machine"); exists(machine) {
+		if other, err := os.ReadFile(d.nodeFile("build")); err == nil {
+			line[len(d.Wrapper)] = string(other)
+		}
+		line = append([]string{"sh", machine}, line...)
+	} else if boot := d.nodeFile("boot"); exists(boot) {
 		line = append([]string{"unshare", "--mount", "sh", "-c", bindBootID, boot}, line...)
 	}
 	cmd := exec.Command(line[0], line[1:]...)
@@ -104,6 +118,14 @@ func (d *Daemon) node() string { return strings.TrimSuffix(d.Name, "-guard") }
 // file returns the daemon's "pid" or "hold" file, which is where `cairn up` would have it.
 func (d *Daemon) file(kind string) string { return filepath.Join(d.run, d.Name+"."+kind) }
 
+// nodeFile returns a file that a fencing agent shares with its host, or "" outside a cluster.
+func (d *Daemon) nodeFile(kind string) string {
+	if d.run == "" {
+		return ""
+	}
+	return filepath.Join(d.run, d.node()+"."+kind)
+}
+
 func exists(file string) bool {
 	_, err := os.Stat(file)
 	return err == nil
@@ -117,6 +139,9 @@ func (d *Daemon) WaitReady(ctx context.Context) error {
 	}
 	if err := p.WaitReady(ctx, readyMaxWait); err != nil {
 		return fmt.Errorf("%s: %w\n%s", d.Name, err, machines.Tails(d.Log))
+	}
+	if d.cluster != nil && d.cluster.hub != nil {
+		return lendKeys()
 	}
 	return nil
 }

@@ -74,6 +74,7 @@ func diskRuleOf(a fault.Action) string {
 		fault.Unreadable: "read " + where + "fails EIO",
 		fault.Fail:       cmp.Or(a.How, "write") + " fails EIO",
 		fault.Flip:       "write " + cmp.Or(a.How, "1%") + " flips 35000",
+		fault.Misread:    "read " + cmp.Or(a.How, "1%") + " flips 35000",
 		fault.Forget:     "write " + cmp.Or(a.How, "1%") + " lost",
 		fault.Misplace:   "write " + cmp.Or(a.How, "1%") + " misdirected 256K",
 	}[a.Do]
@@ -81,7 +82,10 @@ func diskRuleOf(a fault.Action) string {
 
 // breakSystemDisk injects a fault into the disk that holds a node's directory.
 func (c *Cluster) breakSystemDisk(ctx context.Context, a fault.Action, name string) (undo func() error, err error) {
-	d := c.system[name]
+	d := c.systemDisk(name)
+	if d == nil {
+		return nil, status.Errorf(status.Unsupported, "%s has no system disk of its own: name the fault %s in Config.Faults", name, a.Do)
+	}
 	switch a.Do {
 	case fault.SystemFull:
 		leave, _ := fault.Size(cmp.Or(a.How, "0"))

@@ -17,6 +17,7 @@ func TestSickDiskFaultsBecomeDiskRules(t *testing.T) {
 		"slow-read host 1s 2s":           "read slow 2s",
 		"slow-sync host 1s 250ms":        "sync slow 250ms",
 		"flip host 1s 2%":                "write 2% flips 35000",
+		"misread host 1s 2%":             "read 2% flips 35000",
 		"unreadable host 1s":             "read fails EIO",
 		"unreadable host 1s 0..64M":      "read at 0..64M fails EIO",
 		"unreadable host 1s 1.5MiB..1GB": "read at 1536K..1G fails EIO",

@@ -41,6 +41,10 @@ func (c *Cluster) WaitStores(ctx context.Context, n int) error {
 
 // StoreFiles lists the files of a host's stores.
 func (c *Cluster) StoreFiles(host string) ([]string, error) {
+	if c.Daemon(host) != nil {
+		n, err := c.configOf(host)
+		return n.storePaths(), err
+	}
 	return filepath.Glob(filepath.Join(c.Dir(), host, "store-[0-9]*"))
 }
 
@@ -50,22 +54,32 @@ func (c *Cluster) wipe(ctx context.Context, host string) error {
 	if err != nil {
 		return status.Errorf(status.Unavailable, "cannot list its stores: %w", err)
 	}
-	var files []string
+	return c.replaceStores(context.WithoutCancel(ctx), host, old)
+}
+
+// replaceStores takes the old stores out of a host and of the cluster, and creates new ones at their paths.
+func (c *Cluster) replaceStores(ctx context.Context, host string, old []Store) error {
+	n, err := c.configOf(host)
+	if err != nil {
+		return err
+	}
+	files := n.storePaths()
 	err = c.stopped(host, func() (err error) {
-		files, err = c.StoreFiles(host)
 		for _, f := range files {
-			err = errors.Join(err, os.Remove(f))
+			if info, statErr := os.Stat(f); statErr == nil && !info.Mode().IsRegular() {
+				return status.Errorf(status.Unsupported, "this fault needs stores in files, and %s of %s is a device", f, host)
+			}
+			err = errors.Join(err, os.RemoveAll(f))
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	ctx = context.WithoutCancel(ctx)
 	if err := c.format(ctx, host, files); err != nil {
 		return err
 	}
-	if c.cfg.Disks.Used || c.system != nil {
+	if c.Daemon(host) == nil && (c.cfg.Disks.Used || c.cfg.BreaksSystemDisks()) {
 		if err := c.stopped(host, func() error { return c.setUpStores(host) }); err != nil {
 			return err
 		}
@@ -90,21 +104,6 @@ func (c *Cluster) format(ctx context.Context, host string, files []string) error
 		}
 	}
 	return nil
-}
-
-// stopped calls do while a host is stopped.
-func (c *Cluster) stopped(host string, do func() error) error {
-	if err := c.Hold(host); err != nil {
-		return err
-	}
-	err := c.Restart(host)
-	if errors.Is(err, status.NotFound) {
-		err = nil // already down
-	}
-	if err == nil {
-		err = do()
-	}
-	return errors.Join(err, c.Release(host))
 }
 
 // forget removes the replaced stores from the cluster once the new ones have registered.
@@ -135,15 +134,16 @@ func (c *Cluster) forget(ctx context.Context, host string, old []Store) error {
 // rollback copies a host's disks, and undo restores the copies. An image of the whole machine also
 // includes the index pages and the record by which a host detects an outdated disk.
 func (c *Cluster) rollback(host string, machine bool) (undo func() error, err error) {
-	kinds := []string{"store"}
-	if machine {
-		kinds = append(kinds, "pages", "seen")
+	n, err := c.configOf(host)
+	if err != nil {
+		return nil, err
 	}
-	var saved []string
+	saved := n.storePaths()
 	err = c.stopped(host, func() (err error) {
-		for _, kind := range kinds {
-			files, gerr := filepath.Glob(filepath.Join(c.Dir(), host, kind+"-[0-9]*"))
-			saved, err = append(saved, files...), errors.Join(err, gerr)
+		for _, kind := range []string{"pages", "seen"} {
+			if files, _ := filepath.Glob(filepath.Join(n.Dir, kind+"-[0-9]*")); machine { // the pattern is valid
+				saved = append(saved, files...)
+			}
 		}
 		for i, f := range saved {
 			if target, linkErr := os.Readlink(f); linkErr == nil { // a store that is kept off the system disk

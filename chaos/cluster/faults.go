@@ -44,12 +44,17 @@ func (c *Cluster) Break(ctx context.Context, a fault.Action, name string) (undo 
 		return nil, c.reattach(ctx, a.Do, name)
 	case fault.Idle:
 		return nil, status.Errorf(status.Unavailable, "the cluster has no load of its own")
+	case fault.SystemFull, fault.SystemSlow, fault.SystemReadOnly:
+		return c.breakSystemDisk(ctx, a, name)
 	}
 	if err := c.isolated(a.Do); err != nil {
 		return nil, err
 	}
 	if slices.Contains(diskFaults, a.Do) {
 		return c.breakDisk(a, name)
+	}
+	if slices.Contains(fileFaults, a.Do) {
+		return c.breakFiles(ctx, a, name)
 	}
 	switch a.Do {
 	case fault.Unplug:
@@ -58,18 +63,12 @@ func (c *Cluster) Break(ctx context.Context, a fault.Action, name string) (undo 
 		return nil, c.upgrade(name)
 	case fault.Skew:
 		return nil, c.skew(name, a.How)
-	case fault.Wipe:
-		return nil, c.wipe(ctx, name)
-	case fault.Rollback:
-		return c.rollback(name, a.How == "machine")
-	case fault.SystemFull, fault.SystemSlow, fault.SystemReadOnly:
-		return c.breakSystemDisk(ctx, a, name)
 	}
 	return c.breakNetwork(a, name)
 }
 
 func (c *Cluster) breakAll(ctx context.Context, a fault.Action) error {
-	names := append(c.Names(fault.KindHost), c.Names(fault.KindMeta)...)
+	names := c.nodeNames()
 	switch a.Do {
 	case fault.Kill:
 		return c.KillAtOnce(names...)

@@ -8,17 +8,18 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/cell"
-	"github.com/cairnstore/cairn/chaos/rig/hub"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -35,27 +36,27 @@ func Isolate(ctx context.Context) error {
 }
 
 // upIsolated is Up for a cluster whose nodes are connected by a hub.
-func (c *Cluster) upIsolated(ctx context.Context) (err error) {
-	if err := c.followDiskRules(); err != nil {
+func (c *Cluster) upIsolated(ctx context.Context) error {
+	if err := os.RemoveAll(filepath.Join(c.run(), "wired")); err != nil {
 		return err
 	}
-	if c.hub, err = hub.New(append(c.cfg.nodeNames(), hub.Self), c.cfg.Seed); err != nil {
-		return err
-	}
-	if err := c.isolateNodes(); err != nil {
-		return err
+	for _, name := range c.cfg.nodeNames() {
+		err := c.addMachine(name)
+		for _, process := range []string{name, name + "-guard"} { // metadata nodes have no guard; the extra file is harmless
+			err = errors.Join(err, os.WriteFile(filepath.Join(c.run(), process+".via"), fmt.Appendf(nil, viaText, ids.ShellWord(c.run()), name), 0o700))
+		}
+		if err != nil {
+			return err
+		}
 	}
 	starting, stop := context.WithCancel(ctx)
 	defer stop()
 	wired := make(chan error, 1)
 	go func() { wired <- c.wire(starting) }()
-	if err := c.Up(ctx); err != nil {
+	if err := c.runUp(ctx); err != nil {
 		return err
 	}
-	if err := errors.Join(<-wired, c.lendKeys()); err != nil {
-		return err
-	}
-	return c.setUpDisks(ctx)
+	return errors.Join(<-wired, lendKeys())
 }
 
 func (cfg Config) nodeNames() (out []string) {
@@ -68,38 +69,54 @@ func (cfg Config) nodeNames() (out []string) {
 	return out
 }
 
-// viaText is a wrapper script that starts a node's process as if on its own machine, with its own
-// network, boot ID, clock and build. The supervisor passes the command as arguments.
+// viaText is the wrapper script with which `cairn up` starts a node's process on its machine, with its build.
 const viaText = `#!/bin/sh
-run=%s name=%s net=%s
+run=%s name=%s
 while [ ! -e "$run/wired" ]; do sleep 0.02; done
 if [ -e "$run/$name.build" ]; then shift; set -- "$(cat "$run/$name.build")" "$@"; fi
-clock=
-if [ -e "$run/$name.clock" ]; then s=$(cat "$run/$name.clock"); clock="--time --monotonic $s --boottime $s"; fi
-exec nsenter --net="$net" unshare --mount $clock sh -c '` + bindBootID + `' "$run/$name.boot" "$@"
+. "$run/$name.machine"
 `
 
-// isolateNodes writes the wrapper scripts and boot IDs that make each node appear to run on its
-// own machine.
-func (c *Cluster) isolateNodes() error {
-	run := c.run()
-	if err := os.Remove(filepath.Join(run, "wired")); err != nil && !errors.Is(err, os.ErrNotExist) {
+// machineText is a script that executes its arguments as if on a node's own machine, with its own network,
+// boot ID and clock.
+const machineText = `node=%s net=%s
+clock=
+if [ -e "$node.clock" ]; then s=$(cat "$node.clock"); clock="--time --monotonic $s --boottime $s"; fi
+exec nsenter --net="$net" unshare --mount $clock sh -c '` + bindBootID + `' "$node.boot" "$@"
+`
+
+// addMachine gives a node a network, a boot ID and the script that enters them, unless it has those.
+func (c *Cluster) addMachine(name string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if slices.Contains(c.hub.Names(), name) {
+		return nil
+	}
+	if err := c.hub.Add(name); err != nil {
 		return err
 	}
-	var errs []error
-	for _, name := range c.cfg.nodeNames() {
-		text := fmt.Sprintf(viaText, run, name, c.hub.Namespace(name))
-		for _, process := range []string{name, name + "-guard"} { // metadata nodes have no guard; the extra file is harmless
-			errs = append(errs, os.WriteFile(filepath.Join(run, process+".via"), []byte(text), 0o700))
-		}
-		errs = append(errs, c.newBoot(name))
+	node := filepath.Join(c.run(), name)
+	script := fmt.Appendf(nil, machineText, ids.ShellWord(node), c.hub.Namespace(name))
+	c.closers = append(c.closers, func() error { return os.RemoveAll(node + ".machine") })
+	return errors.Join(os.WriteFile(node+".machine", script, 0o600), c.newBoot(name))
+}
+
+// connect gives a node that `cairn up` does not run a machine, and routes its configured addresses there.
+func (c *Cluster) connect(name string) error {
+	n, err := c.configOf(name)
+	if err != nil {
+		return err
 	}
-	return errors.Join(errs...)
+	addrs, err := n.listens()
+	if err = cmp.Or(err, c.addMachine(name)); err != nil {
+		return err
+	}
+	return c.hub.Route(map[string][]netip.AddrPort{name: addrs})
 }
 
 // wire waits until the cluster has chosen its ports, and routes each port to its node.
 func (c *Cluster) wire(ctx context.Context) error {
-	var ports map[string][]string
+	var ports map[string][]netip.AddrPort
 	err := Poll(ctx, 10*time.Millisecond, machines.Forever, "the nodes have ports", func() (ok bool, err error) {
 		ports, ok, err = portsOf(filepath.Join(c.Dir(), "cluster.json"))
 		return ok, err
@@ -107,7 +124,7 @@ func (c *Cluster) wire(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := c.hub.Join(ports); err != nil {
+	if err := c.hub.Route(ports); err != nil {
 		return err
 	}
 	return os.WriteFile(filepath.Join(c.run(), "wired"), nil, 0o600)
@@ -116,7 +133,7 @@ func (c *Cluster) wire(ctx context.Context) error {
 // lendKeys lets this process's commands use the daemons' credentials, as they can on a single
 // machine. Each daemon has a link to its key next to its socket in /run, named after its network
 // namespace; lendKeys adds the same links for this namespace.
-func (c *Cluster) lendKeys() error {
+func lendKeys() error {
 	own, err := os.Readlink("/proc/thread-self/ns/net")
 	if err != nil {
 		return err
@@ -126,6 +143,9 @@ func (c *Cluster) lendKeys() error {
 	for _, l := range links {
 		to, lerr := os.Readlink(l)
 		_, addr, _ := strings.Cut(filepath.Base(l), "-")
+		if errors.Is(lerr, os.ErrNotExist) { // its daemon has just stopped
+			continue
+		}
 		if err = errors.Join(err, lerr); err != nil {
 			return err
 		}
@@ -137,7 +157,7 @@ func (c *Cluster) lendKeys() error {
 }
 
 // portsOf reads each node's ports. It returns false until all nodes have theirs.
-func portsOf(file string) (map[string][]string, bool, error) {
+func portsOf(file string) (map[string][]netip.AddrPort, bool, error) {
 	b, err := os.ReadFile(file)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, false, nil
@@ -152,19 +172,9 @@ func portsOf(file string) (map[string][]string, bool, error) {
 	if err := json.Unmarshal(b, &nodes); err != nil {
 		return nil, false, status.Errorf(status.Corrupt, "%s: %w", file, err)
 	}
-	out := map[string][]string{}
-	add := func(name string, addrs ...string) error {
-		for _, a := range addrs {
-			_, port, err := net.SplitHostPort(a)
-			if err != nil {
-				return err
-			}
-			out[name] = append(out[name], port)
-		}
-		return nil
-	}
+	out := map[string][]netip.AddrPort{}
 	for _, m := range nodes.Meta {
-		if err := add(m.ID, m.API, m.Raft); err != nil {
+		if out[m.ID], err = loopbackAddrs(file, m.API, m.Raft); err != nil {
 			return nil, false, err
 		}
 	}
@@ -172,7 +182,7 @@ func portsOf(file string) (map[string][]string, bool, error) {
 		if h.Guard == "" {
 			return nil, false, nil
 		}
-		if err := add(h.Name, h.Data, h.Control, h.Guard); err != nil {
+		if out[h.Name], err = loopbackAddrs(file, h.Data, h.Control, h.Guard); err != nil {
 			return nil, false, err
 		}
 	}

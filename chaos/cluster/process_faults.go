@@ -33,14 +33,19 @@ func (c *Cluster) Names(kind string) (names []string) {
 	for _, d := range c.Daemons(kind) {
 		names = append(names, d.Name)
 	}
-	if names == nil {
-		dirs, _ := filepath.Glob(filepath.Join(c.cfg.Dir, kind+"-*")) // it fails only for a malformed pattern
-		for _, d := range dirs {
+	dirs, _ := filepath.Glob(filepath.Join(c.cfg.Dir, kind+"-*")) // it fails only for a malformed pattern
+	for _, d := range dirs {
+		if info, err := os.Stat(d); err == nil && info.IsDir() && (c.up != nil || len(c.Daemons("")) == 0) {
 			names = append(names, filepath.Base(d))
 		}
 	}
 	slices.Sort(names)
-	return names
+	return slices.Compact(names)
+}
+
+// nodeNames lists the hosts, and then the metadata nodes.
+func (c *Cluster) nodeNames() []string {
+	return append(c.Names(fault.KindHost), c.Names(fault.KindMeta)...)
 }
 
 // Kill sends SIGKILL to a node's process and returns when it is gone. The supervisor restarts it at
@@ -114,7 +119,7 @@ func (c *Cluster) MachinesOf(vm string) (hosts []string, err error) {
 // KillAll holds every node, kills all of them at about the same instant, and returns when they are
 // gone. No node survives to react, as if all processes of a machine had died together.
 func (c *Cluster) KillAll() error {
-	names := append(c.Names(fault.KindHost), c.Names(fault.KindMeta)...)
+	names := c.nodeNames()
 	for _, name := range names {
 		if err := c.Hold(name); err != nil {
 			return err
@@ -176,13 +181,25 @@ func (c *Cluster) Pids() (pids []int, _ error) {
 		pids = append(pids, c.up.Process().Pid())
 	}
 	for _, name := range append(c.Names(fault.KindMeta), c.Names(fault.KindHost)...) {
-		pid, err := c.Pid(name)
-		if err != nil && !errors.Is(err, status.NotFound) {
+		pid, err := c.runningPid(name)
+		if err != nil {
 			return nil, err
 		}
-		if d := c.Daemon(name); err == nil && (d != nil && d.Running() || hasPath(arguments(pid), filepath.Join(c.cfg.Dir, name))) {
+		if pid != 0 {
 			pids = append(pids, pid)
 		}
 	}
 	return pids, nil
+}
+
+// runningPid returns 0 for a node that is not running, also if it has a stale pid file.
+func (c *Cluster) runningPid(name string) (int, error) {
+	pid, err := c.Pid(name)
+	if errors.Is(err, status.NotFound) {
+		return 0, nil
+	}
+	if d := c.Daemon(name); err == nil && (d != nil && d.Running() || hasPath(arguments(pid), filepath.Join(c.cfg.Dir, name))) {
+		return pid, nil
+	}
+	return 0, err
 }

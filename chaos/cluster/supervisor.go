@@ -1,4 +1,4 @@
-// This file runs a cluster from the caller's configuration files, and takes the place of `cairn up`.
+// This file runs daemons from the caller's configuration files, in place of `cairn up` or beside it.
 // The daemons have the same pid and hold files as its nodes, so the same code injects their faults.
 
 package cluster
@@ -18,8 +18,19 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Add makes a daemon part of a cluster from New, and returns it. It does not start the daemon.
+// Add makes a daemon part of the cluster, which may be running, and returns it. It does not start the daemon.
+//
+// If Config.Faults needs isolation, the daemon gets a network and a clock of its own, and must listen on
+// addresses of the form 127.X.Y.Z:PORT. Faults that restart it need Supervise.
 func (c *Cluster) Add(d *Daemon) *Daemon {
+	c.withDefaults(d).cluster = c
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.added = append(c.added, d)
+	return d
+}
+
+func (c *Cluster) withDefaults(d *Daemon) *Daemon {
 	kind, _, _ := strings.Cut(d.Name, "-")
 	if d.Name != d.node() {
 		kind = "guard"
@@ -27,11 +38,21 @@ func (c *Cluster) Add(d *Daemon) *Daemon {
 	d.Kind, d.Program = cmp.Or(d.Kind, kind), cmp.Or(d.Program, c.cfg.Bin)
 	d.Config = cmp.Or(d.Config, filepath.Join(c.Dir(), d.node()+".toml"))
 	d.Log = cmp.Or(d.Log, filepath.Join(c.Dir(), "log", d.Name+".log"))
-	d.moreEnv, d.run, d.sick = c.cfg.Env, c.run(), c.cfg.SickDisks && d.Kind == fault.KindHost
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.added = append(c.added, d)
+	d.moreEnv, d.run = c.cfg.Env, c.run()
 	return d
+}
+
+// equip gives an added daemon that is about to start what the cluster's faults need.
+func (c *Cluster) equip(d *Daemon) error {
+	if c.hub == nil {
+		return nil
+	}
+	if c.cfg.BreaksSystemDisks() {
+		if err := c.MountSystemDisk(context.Background(), d.node()); err != nil {
+			return err
+		}
+	}
+	return c.connect(d.node())
 }
 
 // Daemons returns the added daemons of a kind or, with "", all, in the order of their addition.

@@ -54,7 +54,7 @@ func TestAddedDaemonIsLostAndComesBack(t *testing.T) {
 	awaitSuccessor(t, d, old)
 }
 
-func TestAddedDaemonHasFaultsOfDisksButNotOfNetworks(t *testing.T) {
+func TestAddedDaemonWithoutIsolationHasFaultsOfDisksButNotOfNetworks(t *testing.T) {
 	c, d := addedCluster(t)
 	_, err := c.Break(t.Context(), fault.Action{Do: fault.Hang}, d.Name)
 	succeed(t, err)

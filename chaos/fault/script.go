@@ -175,6 +175,9 @@ func (r *Rule) parseFor(rest []string) error {
 	if u.Hosts && (r.Target == KindMeta || r.Target == leader) {
 		return invalid("%s applies only to hosts, not to metadata nodes", r.Do)
 	}
+	if u.Metas && !strings.HasPrefix(r.Target, KindMeta) {
+		return invalid("%s applies only to metadata nodes", r.Do)
+	}
 	if r.Target == All && r.Do != Kill && r.Do != Pause && r.Do != Unplug {
 		return invalid("only kill, pause and unplug apply to all: write a line for each node")
 	}

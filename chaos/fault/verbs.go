@@ -52,6 +52,26 @@ const (
 	SystemReadOnly Verb = "system-read-only" // its file system refuses writes after an error
 )
 
+// These verbs need a Breaker too. They damage what is stored, or what is read from it.
+const (
+	Misread       Verb = "misread"        // its disks flip bits in reads, but keep their data
+	Corrupt       Verb = "corrupt"        // bits flip in the data that its disks hold
+	DamageIndex   Verb = "damage-index"   // the indexes of its stores are overwritten
+	DamageLog     Verb = "damage-log"     // the Raft log of a metadata node is overwritten
+	FailWriteback Verb = "fail-writeback" // the kernel cannot write a store's cached pages
+)
+
+// These verbs need a Breaker too. They are accidents of a machine.
+const (
+	LateDisk   Verb = "late-disk"   // it starts before one of its disks appears
+	WrongDisk  Verb = "wrong-disk"  // it starts with another disk in place of one of its own
+	DeleteDisk Verb = "delete-disk" // the file of an open store is deleted
+	SwapDisks  Verb = "swap-disks"  // it starts with two disks under each other's names
+	LateKey    Verb = "late-key"    // it starts before its encryption key appears
+	Readdress  Verb = "readdress"   // it reboots with another address
+	Clone      Verb = "clone"       // a copy of it runs beside it
+)
+
 // NoFiles needs a Breaker too. The process cannot open files or connections, and keeps those that it has.
 const NoFiles Verb = "no-files"
 
@@ -68,6 +88,7 @@ type Usage struct {
 	How   string // an example of the argument that may follow; "" if there is none
 	Means string // a one-line description
 	Hosts bool   // for hosts only
+	Metas bool   // for metadata nodes only
 
 	down  bool // Keep counts the target as down
 	check func(how string) bool
@@ -98,12 +119,24 @@ var usages = []Usage{
 	{Verb: Flip, Lasts: true, Hosts: true, How: "1%", Means: "its disks flip one bit in this share of writes", check: share},
 	{Verb: Forget, Lasts: true, Hosts: true, How: "1%", Means: "its disks acknowledge but drop this share of writes", check: share},
 	{Verb: Misplace, Lasts: true, Hosts: true, How: "1%", Means: "its disks misdirect this share of writes to another offset", check: share},
+	{Verb: Misread, Lasts: true, Hosts: true, How: "1%", Means: "its disks flip one bit in this share of reads, but keep their data", check: share},
+	{Verb: Corrupt, Hosts: true, How: "1%", Means: "flip one bit in this share of the data blocks that its stores hold", check: share},
+	{Verb: DamageIndex, Hosts: true, Means: "overwrite the indexes of its stores while it runs", down: true},
+	{Verb: DamageLog, Metas: true, Means: "kill -9, and overwrite its Raft log", down: true},
+	{Verb: FailWriteback, Lasts: true, Hosts: true, Means: "the kernel fails to write a store's new blocks, and keeps them cached as clean; then its process is killed", down: true},
 	{Verb: SystemFull, Lasts: true, How: "40M", Means: "fill its system disk completely, or until this many bytes are free", down: true, check: size},
 	{Verb: SystemSlow, Lasts: true, How: "50ms", Means: "add this latency to its system disk", down: true, check: length},
 	{Verb: SystemReadOnly, Lasts: true, Means: "its system disk turns read-only; then its processes are killed and the disk is mounted again", down: true},
 	{Verb: NoFiles, Lasts: true, Means: "lower its limit of open files, so that it can open no further file or connection", down: true},
 	{Verb: Wipe, Hosts: true, Means: "replace its disks with empty ones", down: true},
 	{Verb: Rollback, Lasts: true, Hosts: true, How: "machine", Means: "copy its disks, and restore the copy after this time; `machine`: also restore the host's own state about them", down: true, check: oneOf("machine")},
+	{Verb: LateDisk, Lasts: true, Hosts: true, Means: "restart it without its first disk, which appears after this time", down: true},
+	{Verb: WrongDisk, Lasts: true, Hosts: true, How: "foreign", Means: "restart it with a `foreign`, `blank` or `shrunk` disk in place of its first, which returns after this time", down: true, check: oneOf("foreign", "blank", "shrunk")},
+	{Verb: DeleteDisk, Lasts: true, Hosts: true, Means: "delete the file of its first store while it runs, and replace its disks after this time", down: true},
+	{Verb: SwapDisks, Hosts: true, Means: "restart it with two disks under each other's names", down: true},
+	{Verb: LateKey, Lasts: true, Hosts: true, Means: "restart it without its default encryption key, which appears after this time", down: true},
+	{Verb: Readdress, Hosts: true, Means: "reboot its machine with another IP address", down: true},
+	{Verb: Clone, Lasts: true, Hosts: true, Means: "run a new host with a copy of its disks beside it, and then remove that host"},
 	{Verb: Skew, How: "1h", Means: "restart it with its monotonic clock ahead by this time", down: true, check: length},
 	{Verb: Steal, Hosts: true, Means: "it takes the volume over while the old gateway keeps running"},
 	{Verb: Move, Hosts: true, Means: "hand the volume over to it"},
@@ -116,6 +149,9 @@ func Usages() []Usage { return slices.Clone(usages) }
 // String returns an example of the verb as it is written in a script.
 func (u Usage) String() string {
 	s := string(u.Verb) + " host"
+	if u.Metas {
+		s = string(u.Verb) + " meta"
+	}
 	if u.Lasts {
 		s += " 5s"
 	}

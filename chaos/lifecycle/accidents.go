@@ -3,10 +3,8 @@
 package lifecycle
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -41,12 +39,8 @@ func swapAddresses(ctx context.Context, r *round, a []string) error {
 		return cmp.Or(err, errSkipped)
 	}
 	stop(syscall.SIGKILL, r.daemons()...)
-	swapped := map[int]int{first.machine: second.machine, second.machine: first.machine}
-	for _, d := range r.daemons() {
-		d.machine = cmp.Or(swapped[d.machine], d.machine)
-	}
 	r.machinesChanged()
-	if err := errors.Join(r.start(r.daemons()...), r.connect()); err != nil {
+	if err := r.move(map[int]int{first.machine: second.machine, second.machine: first.machine}); err != nil {
 		return err
 	}
 	if err := inOrder(ctx, r.resume, r.checkQuorum); err != nil {
@@ -63,8 +57,9 @@ func wrongDisk(ctx context.Context, r *round, a []string) error {
 		return err
 	}
 	stop(syscall.SIGTERM, d)
-	path, away := d.disks[0], d.disks[0]+".away"
-	if err := cmp.Or(os.Rename(path, away), writeWrongDisk(ctx, a[1], away, path)); err != nil {
+	path := d.disks[0]
+	restore, err := r.rig.HideDisk(ctx, d.name, path, a[1])
+	if err != nil {
 		return err
 	}
 	before, err := os.Stat(path)
@@ -77,28 +72,11 @@ func wrongDisk(ctx context.Context, r *round, a []string) error {
 	if after, err := os.Stat(path); err != nil || !after.ModTime().Equal(before.ModTime()) {
 		return cmp.Or(err, violated(identity, "%s has written to a %s disk at the path of its store", d.name, a[1]))
 	}
-	if err := os.Rename(away, path); err != nil {
+	if err := restore(); err != nil {
 		return err
 	}
 	return r.resume(ctx)
 }
-
-func writeWrongDisk(ctx context.Context, kind, original, path string) error {
-	st, err := os.Stat(original)
-	if err != nil {
-		return err
-	}
-	var start []byte
-	switch kind {
-	case "shrunk":
-		return errors.Join(machines.CopyTree(ctx, original, path), os.Truncate(path, st.Size()/2))
-	case "foreign":
-		start = junk()
-	}
-	return errors.Join(os.WriteFile(path, start, 0o600), os.Truncate(path, st.Size()))
-}
-
-func junk() []byte { return bytes.Repeat([]byte{0xa5}, 16*blockBytes) }
 
 // deleteStore deletes the file of an open store. The advice of `cairn status` must save even only replicas.
 func deleteStore(ctx context.Context, r *round, a []string) error {
@@ -106,7 +84,7 @@ func deleteStore(ctx context.Context, r *round, a []string) error {
 	if err != nil {
 		return err
 	}
-	if err := os.Remove(d.disks[0]); err != nil {
+	if err := r.rig.DeleteDisk(d.name, d.disks[0]); err != nil {
 		return err
 	}
 	if err := r.awaitFinding(ctx, "store-file-gone", "a store file of "+d.name+" is deleted"); err != nil {
@@ -132,7 +110,7 @@ func damageLogs(ctx context.Context, r *round, _ []string) error {
 	return r.restoreSaved(ctx, func(ctx context.Context) error {
 		stop(syscall.SIGKILL, r.daemons()...)
 		for _, d := range r.metas {
-			if err := os.WriteFile(filepath.Join(d.stateDir(), "raft.db"), junk(), 0o600); err != nil {
+			if err := r.rig.DamageLog(d.name); err != nil {
 				return err
 			}
 		}

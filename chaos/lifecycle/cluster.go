@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,7 +18,6 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
-	"github.com/cairnstore/cairn/chaos/rig/sick"
 	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/meta/client"
 )
@@ -46,11 +46,10 @@ type daemon struct {
 	deadDisks []string          // they have failed permanently, and stay in the configuration
 	sizes     map[string]string // by path, if not the cluster's storeSize
 
-	smallIndex bool   // its stores have the smallest index_cache
-	ownsConfig bool   // a command is changing its configuration, so a start must not rewrite that
-	program    string // not "": an upgrade has installed this one
-
-	system *sick.SystemDisk // not nil: mounted on lib
+	smallIndex    bool   // its stores have the smallest index_cache
+	ownsConfig    bool   // a command is changing its configuration, so a start must not rewrite that
+	hasSystemDisk bool   // lib is a disk of its own
+	program       string // not "": an upgrade has installed this one
 
 	proc    *cluster.Daemon
 	guard   *cluster.Daemon // a host's fencing agent, which outlives the host's process
@@ -77,8 +76,7 @@ type site struct {
 	rebuildsSoon bool   // the hosts have a short replace_after
 	bootID       string // not "": daemons start with it instead of this machine's
 
-	sickDisks bool // the hosts follow disk rules
-	mounted   []*sick.SystemDisk
+	sickDisks bool                                // the hosts follow disk rules
 	meanwhile func(context.Context) (done func()) // not nil: runs beside each command
 }
 
@@ -156,7 +154,7 @@ func (c *site) install(ctx context.Context, count, stores int) (err error) {
 func (c *site) newDaemon(kind string, machine int, config map[string]any) *daemon {
 	name := fmt.Sprint(kind, "-", len(c.rig.Daemons(kind))+1)
 	d := &daemon{kind: kind, name: name, machine: machine, dir: filepath.Join(c.dir, name), config: config}
-	d.proc = c.rig.Add(&cluster.Daemon{Name: name, Config: d.configFile(), Log: d.logFile()})
+	d.proc = c.rig.Add(&cluster.Daemon{Name: name, Config: d.configFile(), Log: d.logFile(), SystemDir: d.systemDisk()})
 	d.guard = c.rig.Add(&cluster.Daemon{Name: name + "-guard", Config: d.configFile(), Log: d.logFile()})
 	return d
 }
@@ -304,6 +302,29 @@ func send(signal syscall.Signal, daemons ...*daemon) {
 	}
 }
 
+// freeze stops a daemon, and returns when none of its threads runs.
+func freeze(ctx context.Context, d *daemon) error {
+	return machines.Freeze(ctx, d.proc.Process().Pid())
+}
+
+// move gives the stopped daemons of some machines the addresses of others, and starts all stopped daemons.
+func (c *site) move(to map[int]int) error {
+	addrs := map[string]netip.Addr{}
+	for _, d := range c.daemons() {
+		if err := c.configure(d); err != nil {
+			return err
+		}
+	}
+	for _, d := range c.daemons() {
+		if machine, moves := to[d.machine]; moves {
+			d.machine, addrs[d.name] = machine, netip.MustParseAddr(c.ip(machine))
+		}
+		d.ownsConfig = true
+		defer func() { d.ownsConfig = false }()
+	}
+	return errors.Join(c.rig.Readdress(addrs), c.start(c.daemons()...), c.connect())
+}
+
 // connect creates the metadata client for the current nodes.
 func (c *site) connect() (err error) {
 	if c.meta != nil {
@@ -314,13 +335,12 @@ func (c *site) connect() (err error) {
 }
 
 func (c *site) close() (err error) {
-	if c.rig != nil {
-		_ = c.rig.Daemons("").Stop(syscall.SIGKILL) // as in stop
+	if c.rig == nil {
+		return nil
 	}
+	_ = c.rig.Daemons("").Stop(syscall.SIGKILL) // as in stop
 	c.killQEMUs("")
-	for _, disk := range c.mounted {
-		err = errors.Join(err, disk.Close())
-	}
+	err = c.rig.Close()
 	if c.meta == nil {
 		return err
 	}

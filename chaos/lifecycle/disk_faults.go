@@ -7,12 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"syscall"
 
-	"github.com/cairnstore/cairn/chaos/rig/lun"
-	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -95,12 +91,9 @@ func (r *round) unfill(ctx context.Context) error {
 	return r.resume(ctx)
 }
 
-// lunBytes is the size of the file system that a store is moved to for a failed sync.
-const lunBytes = 4 << 30
-
 // failedSync moves a store to a disk that refuses writes for a moment, while guests write. The
 // kernel keeps the unwritten pages as clean ones, and the restarted host must not trust them.
-func failedSync(ctx context.Context, r *round, a []string) (err error) {
+func failedSync(ctx context.Context, r *round, a []string) error {
 	d, err := r.subject(ctx, a[0])
 	if err != nil {
 		return err
@@ -108,12 +101,11 @@ func failedSync(ctx context.Context, r *round, a []string) (err error) {
 	if err := r.expendable(ctx, d); err != nil {
 		return err
 	}
-	disk, err := lun.New(filepath.Join(r.dir, "lun"), lunBytes)
-	if err != nil {
+	stop(syscall.SIGTERM, d)
+	disk, err := r.rig.MoveToThinDisk(ctx, d.name, d.disks[0])
+	if err = errors.Join(err, r.start(d)); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, disk.Close()) }()
-	path, moved := d.disks[0], filepath.Join(disk.Dir(), "store")
 	// restart stops the host, does something to its disk, and starts it.
 	restart := func(how syscall.Signal, change func() error) func(context.Context) error {
 		return func(context.Context) error {
@@ -122,17 +114,12 @@ func failedSync(ctx context.Context, r *round, a []string) (err error) {
 		}
 	}
 	return inOrder(ctx,
-		restart(syscall.SIGTERM, func() error {
-			return errors.Join(machines.CopyTree(ctx, path, moved), os.Remove(path), os.Symlink(moved, path))
-		}),
 		r.resume,
 		func(context.Context) error { return disk.Fill() },
 		r.allGuestsWrite,
 		restart(syscall.SIGKILL, disk.Free),
 		r.resume,
-		restart(syscall.SIGTERM, func() error {
-			return errors.Join(lun.DropCache(moved), os.Remove(path), machines.CopyTree(ctx, moved, path))
-		}),
+		restart(syscall.SIGTERM, func() error { return disk.MoveBack(ctx) }),
 		r.resume,
 		func(ctx context.Context) error { return r.scrubHost(ctx, d) },
 		func(ctx context.Context) error { return r.verifyAll(ctx, d.name) })

@@ -13,7 +13,6 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -92,11 +91,8 @@ func readdress(ctx context.Context, r *round, a []string) error {
 		}
 	}
 	stop(syscall.SIGTERM, restarted...)
-	for _, m := range moved {
-		m.machine = machine
-	}
 	r.machinesChanged()
-	if err := errors.Join(r.start(restarted...), r.connect()); err != nil {
+	if err := r.move(map[int]int{d.machine: machine}); err != nil {
 		return err
 	}
 	if err := r.resume(ctx); err != nil {
@@ -264,12 +260,7 @@ func cloneMachine(ctx context.Context, r *round, a []string) error {
 		return err
 	}
 	r.machinesChanged()
-	err = freeze(ctx, d)
-	for i, disk := range d.disks {
-		err = errors.Join(err, machines.CopyTree(ctx, disk, clone.disks[i]))
-	}
-	send(syscall.SIGCONT, d)
-	if err = errors.Join(err, r.start(clone)); err != nil {
+	if err := errors.Join(r.configure(clone), r.rig.CopyDisks(ctx, d.name, clone.name), r.start(clone)); err != nil {
 		return err
 	}
 	err = r.eventually(ctx, func() error {

@@ -3,14 +3,12 @@
 package lifecycle
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"syscall"
 
-	"github.com/cairnstore/cairn/chaos/rig/sick"
+	"github.com/cairnstore/cairn/chaos/fault"
 )
 
 func indexEvents() []*operation {
@@ -43,14 +41,16 @@ func damageIndex(ctx context.Context, r *round, d *daemon) error {
 			return inOrder(ctx, append(meanwhile, func(context.Context) error { return r.start(d) }, r.settle)...)
 		}
 	}
-	damage := func(context.Context) error { return r.overwriteIndexes(d) }
-	damageRunning := func(ctx context.Context) error {
-		defer send(syscall.SIGCONT, d)
-		return errors.Join(freeze(ctx, d), damage(ctx))
+	damage := func(ctx context.Context) error {
+		n, err := r.rig.DamageIndexes(ctx, d.name)
+		if r.trace("  %d blocks of indexes are overwritten", n); n == 0 && err == nil {
+			return fmt.Errorf("no store of %s has an index segment", d.name)
+		}
+		return err
 	}
 	err := inOrder(ctx, b.add, restart(syscall.SIGTERM, damage), b.check,
 		restart(syscall.SIGTERM), // empties the cache
-		damageRunning, b.check, r.resume,
+		damage, b.check, r.resume,
 		restart(syscall.SIGKILL), // finds the damage that no read has met
 		b.check, b.remove)
 	if err != nil {
@@ -62,41 +62,17 @@ func damageIndex(ctx context.Context, r *round, d *daemon) error {
 	return r.verifyAll(ctx, d.name)
 }
 
-// overwriteIndexes overwrites what follows the header of each index segment (docs/dev/formats.md).
-func (r *round) overwriteIndexes(d *daemon) error {
-	const smallestSegment = 1 << 20
-	total, junk := 0, junk()
-	for _, path := range d.disks {
-		left := 0
-		n, err := sick.Corrupt(path, func(block []byte) bool {
-			switch left--; {
-			case bytes.HasPrefix(block, []byte("CAIRNIDX")):
-				left = smallestSegment / blockBytes
-			case bytes.HasPrefix(block, []byte("CBAT")): // Corrupt has skipped a hole, and this is the log
-				left = 0
-			case left > 0:
-				copy(block, junk) // one bit would miss most pages
-				return true
-			}
-			return false
-		})
-		if total += n; err != nil {
-			return err
-		}
-	}
-	if r.trace("  %d blocks of indexes are overwritten", total); total == 0 {
-		return fmt.Errorf("no store of %s has an index segment", d.name)
-	}
-	return nil
-}
-
 // readOnlyDirectory makes a host's directory refuse writes. Unlike the fault system-read-only, it spares the
 // metadata, so guests must be served and the host must keep running.
 func readOnlyDirectory(ctx context.Context, r *round, d *daemon) error {
 	b := ballast{r, d.name, 1}
+	var remount func() error
 	err := inOrder(ctx, b.add,
 		func(ctx context.Context) error { return mountSystemDisks(ctx, r, d) },
-		func(context.Context) error { return d.system.MakeReadOnly() },
+		func(ctx context.Context) (err error) {
+			remount, err = r.rig.Break(ctx, fault.Action{Do: fault.SystemReadOnly}, d.name)
+			return err
+		},
 		b.write,
 		func(ctx context.Context) error {
 			return r.awaitFinding(ctx, "host-directory-failing", "the directory of "+d.name+" is read-only")
@@ -106,6 +82,8 @@ func readOnlyDirectory(ctx context.Context, r *round, d *daemon) error {
 	if err != nil {
 		return err
 	}
-	stop(syscall.SIGKILL, d)
-	return inOrder(ctx, d.system.Remount, func(context.Context) error { return r.start(d) }, r.resume, b.check, b.remove)
+	if err := r.rebootWith(remount, d); err != nil {
+		return err
+	}
+	return inOrder(ctx, r.resume, b.check, b.remove)
 }

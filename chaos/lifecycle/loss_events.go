@@ -17,6 +17,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -201,7 +202,7 @@ func acceptLoss(ctx context.Context, r *round, a []string) error {
 	if err != nil {
 		return err
 	}
-	repairDisk, err := diskRule(fmt.Sprintf("read at %d..%d fails EIO", at, at+blockBytes))(ctx, r, d)
+	repairDisk, err := onStores(fault.Unreadable, fmt.Sprintf("%d..%d", at, at+blockBytes))(ctx, r, d)
 	if err != nil {
 		return err
 	}

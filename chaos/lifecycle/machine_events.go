@@ -158,8 +158,7 @@ func reboot(ctx context.Context, r *round, a []string) error {
 		slices.Reverse(d.disks)
 	}
 	if len(d.disks) == 2 && a[2] == "swapped" {
-		x := d.disks[0] + ".moving"
-		if err := errors.Join(os.Rename(d.disks[0], x), os.Rename(d.disks[1], d.disks[0]), os.Rename(x, d.disks[1])); err != nil {
+		if err := r.rig.SwapDisks(d.name, d.disks[0], d.disks[1]); err != nil {
 			return err
 		}
 	}
@@ -205,17 +204,18 @@ func powerCut(ctx context.Context, r *round, _ []string) error {
 	return r.resume(ctx)
 }
 
-// hidden restarts a host while one of its files is missing, calls meanwhile, and restores the file.
-func (r *round) hidden(ctx context.Context, d *daemon, file string, meanwhile func() error) error {
+// hidden restarts a host after hide has taken one of its files away, calls meanwhile, and restores the file.
+func (r *round) hidden(ctx context.Context, d *daemon, file string, hide func() (restore func() error, err error), meanwhile func() error) error {
 	stop(syscall.SIGTERM, d)
-	if err := os.Rename(file, file+".away"); err != nil {
+	restore, err := hide()
+	if err != nil {
 		return err
 	}
 	if err := r.start(d); err != nil {
 		return err
 	}
 	stores := len(slices.DeleteFunc(slices.Clone(d.disks), func(disk string) bool { return disk == file }))
-	err := r.eventually(ctx, func() error {
+	err = r.eventually(ctx, func() error {
 		if _, err := os.Lstat(file); err == nil {
 			return final(violated(identity, "%s was missing when %s started, and a new one was made in its place", filepath.Base(file), d.name))
 		}
@@ -224,7 +224,7 @@ func (r *round) hidden(ctx context.Context, d *daemon, file string, meanwhile fu
 	if err == nil {
 		err = meanwhile()
 	}
-	return errors.Join(err, os.Rename(file+".away", file))
+	return errors.Join(err, restore())
 }
 
 // lateDisk starts a host before one of its disks has appeared.
@@ -233,7 +233,8 @@ func lateDisk(ctx context.Context, r *round, a []string) error {
 	if err != nil {
 		return err
 	}
-	err = r.hidden(ctx, d, d.disks[0], func() error {
+	hide := func() (func() error, error) { return r.rig.HideDisk(ctx, d.name, d.disks[0], "") }
+	err = r.hidden(ctx, d, d.disks[0], hide, func() error {
 		return r.admits(ctx, func() (verdict, error) {
 			if slices.Contains(r.outOfService(), d.name) || r.retired() != nil {
 				return verdict{}, nil

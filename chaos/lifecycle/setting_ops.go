@@ -103,7 +103,8 @@ func withoutKey(ctx context.Context, r *round, a []string) error {
 	if err != nil {
 		return err
 	}
-	err = r.hidden(ctx, d, d.keyFile(key), func() error {
+	hide := func() (func() error, error) { return r.rig.HideKey(d.name, key) }
+	err = r.hidden(ctx, d, d.keyFile(key), hide, func() error {
 		for _, id := range independent {
 			if err := r.verifyOn(ctx, id, d.name); err != nil {
 				return err

@@ -6,14 +6,15 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/sick"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/together"
 )
 
 // A diskFault is one way in which the disks of a machine are sick.
@@ -39,22 +40,22 @@ const (
 )
 
 func diskFaults() []diskFault {
-	system := func(name string, inject func(*sick.SystemDisk) (func() error, error)) diskFault {
-		return diskFault{name: name, system: true, prepare: mountSystemDisks, inject: onSystemDisks(inject)}
+	system := func(do fault.Verb) diskFault {
+		return diskFault{name: string(do), system: true, prepare: mountSystemDisks, inject: onSystemDisks(do)}
 	}
 	return []diskFault{
-		{name: unreadable, failsReads: true, inject: diskRule("read fails EIO")},
-		{name: "bad-range", failsReads: true, inject: diskRule("read at 256K..64M fails EIO")}, // the log of a round stays in there
-		{name: "wrong-bits", failsReads: true, inject: diskRule("read flips 35000")},
+		{name: unreadable, failsReads: true, inject: onStores(fault.Unreadable, "")},
+		{name: "bad-range", failsReads: true, inject: onStores(fault.Unreadable, "256K..64M")}, // the log of a round stays in there
+		{name: "wrong-bits", failsReads: true, inject: onStores(fault.Misread, "100%")},
 		{name: corrupt, failsReads: true, renew: corruptStores, inject: alreadyThere},
-		{name: "hang", inject: diskRule("any hangs")},
-		{name: "slow-read", inject: diskRule("read slow 200ms")},
-		{name: "slow-sync", inject: diskRule("sync slow 250ms")},
+		{name: "hang", inject: onStores(fault.Hang, "")},
+		{name: "slow-read", inject: onStores(fault.SlowRead, "200ms")},
+		{name: "slow-sync", inject: onStores(fault.SlowSync, "250ms")},
 		{name: "ignored-discards", prepare: leaveOldSegments, inject: alreadyThere},
 		{name: usedDisk, prepare: writeOldData, inject: alreadyThere},
-		system("system-full", func(s *sick.SystemDisk) (func() error, error) { return s.Fill(0) }),
-		system("system-slow", func(s *sick.SystemDisk) (func() error, error) { return s.Slow(50 * time.Millisecond), nil }),
-		{name: "system-read-only", system: true, prepare: mountSystemDisks, inject: makeReadOnly},
+		system(fault.SystemFull),
+		system(fault.SystemSlow),
+		system(fault.SystemReadOnly),
 	}
 }
 
@@ -79,10 +80,10 @@ func argFault() argument {
 // rulesDelay is how long the test gives a host to notice new rules.
 const rulesDelay = 150 * time.Millisecond
 
-// diskRule is a fault of all stores of a host, below their staging areas.
-func diskRule(rule string) func(context.Context, *round, *daemon) (func() error, error) {
+// onStores is a fault of all stores of a host, below their staging areas.
+func onStores(do fault.Verb, how string) func(context.Context, *round, *daemon) (func() error, error) {
 	return func(ctx context.Context, r *round, d *daemon) (func() error, error) {
-		undo, err := r.rig.AddDiskRule(d.name, rule)
+		undo, err := r.rig.Break(ctx, fault.Action{Do: do, How: how}, d.name)
 		if err != nil {
 			return nil, err
 		}
@@ -104,19 +105,9 @@ func corruptStores(ctx context.Context, r *round, d *daemon) error {
 	if err := r.expendable(ctx, d); err != nil {
 		return err
 	}
-	defer send(syscall.SIGCONT, d)
-	if err := freeze(ctx, d); err != nil { // or it might reuse a segment between the read and the write of a block
-		return err
-	}
-	total := 0
-	for _, path := range d.disks {
-		n, err := sick.Corrupt(path, r.isGuestBlock)
-		if total += n; err != nil {
-			return err
-		}
-	}
-	r.trace("  %d more blocks are corrupt", total)
-	return nil
+	n, err := r.rig.CorruptBlocks(ctx, d.name, r.isGuestBlock)
+	r.trace("  %d more blocks are corrupt", n)
+	return err
 }
 
 // leaveOldSegments makes a host's stores ignore discards for the rest of the round, and has them fill and
@@ -157,22 +148,18 @@ func writeOldData(ctx context.Context, r *round, d *daemon) error {
 	return r.resume(ctx)
 }
 
-// systemBytes is the size of a daemon's own system disk.
-const systemBytes = 1 << 30
-
 // mountSystemDisks gives each daemon of a machine a system disk of its own, for the rest of the round.
 func mountSystemDisks(ctx context.Context, r *round, d *daemon) error {
-	moved := slices.DeleteFunc(r.onMachine(d.machine), func(m *daemon) bool { return m.system != nil })
+	moved := slices.DeleteFunc(r.onMachine(d.machine), func(m *daemon) bool { return m.hasSystemDisk })
 	if len(moved) == 0 {
 		return nil
 	}
 	stop(syscall.SIGTERM, moved...)
 	for _, m := range moved {
-		var err error
-		if m.system, err = sick.MountSystemDisk(ctx, m.systemDisk(), filepath.Join(m.dir, "system"), systemBytes); err != nil {
+		if err := r.rig.MountSystemDisk(ctx, m.name); err != nil {
 			return err
 		}
-		r.mounted = append(r.mounted, m.system)
+		m.hasSystemDisk = true
 	}
 	if err := r.start(moved...); err != nil {
 		return err
@@ -180,36 +167,28 @@ func mountSystemDisks(ctx context.Context, r *round, d *daemon) error {
 	return r.resume(ctx)
 }
 
-func onSystemDisks(inject func(*sick.SystemDisk) (func() error, error)) func(context.Context, *round, *daemon) (func() error, error) {
-	return func(_ context.Context, r *round, d *daemon) (func() error, error) {
+// onSystemDisks is a fault of the system disks of all daemons on a machine.
+func onSystemDisks(do fault.Verb) func(context.Context, *round, *daemon) (func() error, error) {
+	return func(ctx context.Context, r *round, d *daemon) (func() error, error) {
+		machine := r.onMachine(d.machine)
 		var undos []func() error
-		for _, m := range r.onMachine(d.machine) {
-			undo, err := inject(m.system)
+		for _, m := range machine {
+			undo, err := r.rig.Break(ctx, fault.Action{Do: do}, m.name)
 			if err != nil {
 				return nil, err
 			}
 			undos = append(undos, undo)
 		}
-		return func() (err error) {
-			for _, undo := range undos {
-				err = errors.Join(err, undo())
-			}
-			return err
-		}, nil
+		end := func() error { return together.Do(undos, func(undo func() error) error { return undo() }) }
+		if do == fault.SystemReadOnly {
+			return func() error { return r.rebootWith(end, machine...) }, nil
+		}
+		return end, nil
 	}
 }
 
-// makeReadOnly is a fault that only a reboot ends.
-func makeReadOnly(ctx context.Context, r *round, d *daemon) (end func() error, err error) {
-	machine := r.onMachine(d.machine)
-	for _, m := range machine {
-		err = errors.Join(err, m.system.MakeReadOnly())
-	}
-	return func() (err error) {
-		stop(syscall.SIGKILL, machine...)
-		for _, m := range machine {
-			err = errors.Join(err, m.system.Remount(ctx))
-		}
-		return errors.Join(err, r.start(machine...))
-	}, err
+// rebootWith ends a fault that only a reboot ends.
+func (r *round) rebootWith(undo func() error, daemons ...*daemon) error {
+	stop(syscall.SIGKILL, daemons...)
+	return errors.Join(undo(), r.start(daemons...))
 }

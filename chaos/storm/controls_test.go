@@ -121,7 +121,7 @@ var blockControls = []control{
 		return f.within(time.Second, f.rig.heal)
 	}},
 	{"P5", "heal", "all metadata nodes work", "", func(f *fakeCluster) error {
-		f.rig.systemDisks = true
+		f.rig.metasMayFail = true
 		f.answer("meta ls", `echo '[{"state":"leader"},{"state":"down"}]'`)
 		return f.within(time.Second, f.rig.heal)
 	}},

@@ -29,7 +29,11 @@ func (r *rig) Break(ctx context.Context, a fault.Action, name string) (undo func
 		on, err := r.Cluster.Break(ctx, a, name)
 		down()
 		return func() error { defer up(); return on() }, err
-	case fault.Flip, fault.Forget, fault.Misplace:
+	case fault.Readdress:
+		down, up := r.workloadOn(name).outage()
+		defer up()
+		defer down()
+	case fault.Flip, fault.Forget, fault.Misplace, fault.Corrupt:
 		r.repair.note(name)
 	}
 	return r.Cluster.Break(ctx, a, name)

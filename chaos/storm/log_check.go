@@ -29,7 +29,13 @@ var signs = []struct {
 }
 
 // dataLossFaults are the faults after which a disk may lack data that it acknowledged.
-var dataLossFaults = []fault.Verb{fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Rollback}
+var dataLossFaults = []fault.Verb{fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Rollback, fault.Corrupt, fault.FailWriteback}
+
+// storeLossFaults are those during or after which a host may lack a whole store.
+var storeLossFaults = []fault.Verb{fault.Wipe, fault.DeleteDisk, fault.LateDisk, fault.WrongDisk}
+
+// corruptingFaults are those after which a store may report damage.
+var corruptingFaults = append([]fault.Verb{fault.Misread, fault.DamageIndex}, dataLossFaults...)
 
 // logs records the size of each of the cluster's logs at one time.
 type logs map[string]int64
@@ -64,7 +70,7 @@ func (r *rig) handLogs(keep func(string) error) error {
 // judge checks the lines added to the logs since the sizes were recorded.
 func (at logs) judge(events []report.Event) error {
 	diskFault := slices.ContainsFunc(events, func(e report.Event) bool {
-		return e.Note == "" && slices.Contains(dataLossFaults, fault.Verb(e.Do))
+		return e.Note == "" && slices.Contains(corruptingFaults, fault.Verb(e.Do))
 	})
 	for name, from := range at {
 		all, err := os.ReadFile(name)

@@ -6,7 +6,6 @@ import (
 	"os/exec"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -74,7 +73,7 @@ func (cfg Config) checkRound(sc *scenario.Scenario) error {
 	if cfg.Remote != nil {
 		return possibleOnRemote(sc)
 	}
-	if _, ok := sc.Has("protocol"); ok && (sc.Does(dataLossFaults...) || sc.Does(fault.Wipe)) {
+	if _, ok := sc.Has("protocol"); ok && (sc.Does(dataLossFaults...) || sc.Does(storeLossFaults...)) {
 		return status.Errorf(status.Invalid, "%s combines the protocol load, which expects stores to keep what they acknowledge, with disk "+
 			"corruption, errors or replacement: run them separately", sc.Name)
 	}

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/chunk/volume"
@@ -24,7 +23,7 @@ import (
 
 // judgeCopies checks every in-sync replica on the disks of the powered-off hosts.
 func (p *play) judgeCopies(ctx context.Context) error {
-	if p.sc.Does(dataLossFaults...) || p.sc.Does(fault.Wipe) {
+	if p.sc.Does(dataLossFaults...) || p.sc.Does(storeLossFaults...) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, healWait)
@@ -41,7 +40,7 @@ func (p *play) judgeCopies(ctx context.Context) error {
 			return !slices.ContainsFunc(c.Stores, func(id []byte) bool { return bytes.Equal(id, m.Store) })
 		})
 		err := p.judgeCopy(ctx, rep.Volumes[0], m.Host, func(base, blocks uint64) ([]byte, []bool, error) {
-			return p.rig.peek(rep.Volumes[0], chunks, m.Host, base, blocks)
+			return p.rig.peek(rep.Volumes[0], chunks, m, base, blocks)
 		})
 		if errors.Is(err, status.Held) { // the end of another fault has restarted its host
 			continue
@@ -90,9 +89,9 @@ func (p *play) judgeCopy(ctx context.Context, v *pb.Volume, host string, read re
 	return check.Durable(p.clients.load.History().Ops(), held)
 }
 
-// peek reads blocks of a volume directly from a host's disk, and reports which of them belong to
+// peek reads blocks of a volume directly from a member's disk, and reports which of them belong to
 // the given chunks.
-func (r *rig) peek(v *pb.Volume, chunks []*pb.Chunk, host string, base, blocks uint64) (content []byte, has []bool, err error) {
+func (r *rig) peek(v *pb.Volume, chunks []*pb.Chunk, m *pb.Member, base, blocks uint64) (content []byte, has []bool, err error) {
 	content, has = disk.Aligned(int(blocks)*check.BlockBytes), make([]bool, blocks)
 	_, chain, _ := volume.Between(v.Layers, ids.LayerID(v.Top), nil, ids.LayerID(v.Top))
 	var reads []*wire.Request
@@ -104,15 +103,33 @@ func (r *rig) peek(v *pb.Volume, chunks []*pb.Chunk, host string, base, blocks u
 				Block: ids.Block(at % v.ChunkBytes / check.BlockBytes), Count: 1, Into: content[at-base:][:check.BlockBytes]})
 		}
 	}
-	files, err := r.StoreFiles(host)
-	if err != nil || len(files) != 1 {
-		return nil, nil, errors.Join(err, fmt.Errorf("%s has %d stores, expected one", host, len(files)))
-	}
-	d, err := disk.OpenReadOnly(files[0])
+	d, err := r.openStore(m)
 	if err != nil {
 		return nil, nil, err
 	}
 	return content, has, errors.Join(store.Peek(d, reads), d.Close())
+}
+
+// openStore opens the disk of a member's store, among those of its host.
+func (r *rig) openStore(m *pb.Member) (disk.Disk, error) {
+	files, err := r.StoreFiles(m.Host)
+	if err != nil {
+		return nil, err
+	}
+	for _, file := range files {
+		d, err := disk.OpenReadOnly(file)
+		if err != nil {
+			return nil, err
+		}
+		label, err := store.ReadLabel(d)
+		if err == nil && bytes.Equal(label.ID[:], m.Store) {
+			return d, nil
+		}
+		if err := errors.Join(err, d.Close()); err != nil {
+			return nil, err
+		}
+	}
+	return nil, fmt.Errorf("%s has no file of store %x", m.Host, m.Store)
 }
 
 // diskContent is a read-only Device over bytes read from a disk.

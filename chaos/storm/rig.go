@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
@@ -17,7 +18,7 @@ import (
 // rig is the cluster under test, with the volume that the faults follow.
 type rig struct {
 	*cluster.Cluster
-	systemDisks bool // some round breaks one
+	metasMayFail bool // some round breaks a system disk, or damages a Raft log
 
 	remote *remoteCluster // nil if the run started the cluster itself
 	prefix string         // of the run's volume names
@@ -51,7 +52,8 @@ func startRig(ctx context.Context, cfg cluster.Config) (*rig, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &rig{Cluster: c, systemDisks: cfg.BreaksSystemDisks()}
+	damagesLog := slices.ContainsFunc(cfg.Faults.Rules, func(r fault.Rule) bool { return r.Do == fault.DamageLog })
+	r := &rig{Cluster: c, metasMayFail: cfg.BreaksSystemDisks() || damagesLog}
 	if err := r.dialMeta(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}

@@ -37,7 +37,7 @@ func (p *play) rest(ctx context.Context) error {
 	return err
 }
 
-// heal waits until every replica is in sync and, if system disks may have failed, every metadata node works.
+// heal waits until every replica is in sync and, if their disks may have failed, every metadata node works.
 func (r *rig) heal(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
@@ -47,7 +47,7 @@ func (r *rig) heal(ctx context.Context) error {
 			err = r.WaitInSync(ctx, name)
 		}
 	}
-	if err == nil && r.systemDisks {
+	if err == nil && r.metasMayFail {
 		err = r.awaitMetaNodes(ctx)
 	}
 	if err != nil {
@@ -222,7 +222,7 @@ func (p *play) credit(hosts int) {
 	add("P4", int(p.probed.Load()), "epochs in which the protocol guarantees of stores and metadata were checked")
 	add("P9", len(p.fleet), "VMs migrated, stopped and started, with no stray instance left on a host")
 	add("P5", hosts, "hosts on which all test blocks were read and compared")
-	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Unreadable), "disk corruptions and errors, with all stores scrubbed afterwards")
+	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Unreadable, fault.Misread, fault.Corrupt, fault.DamageIndex, fault.FailWriteback), "disk corruptions and errors, with all stores scrubbed afterwards")
 	if _, fills := p.sc.Has("fill"); fills || p.rep.Fill != nil {
 		add("P7", underLoad, "faults during which no client saw an error, other than for lack of space")
 	} else {

@@ -52,27 +52,29 @@ type Way struct {
 
 // Node is one endpoint of the network.
 type Node struct {
-	Name  string
-	Ports []string // the ports its processes listen on at 127.0.0.1
+	Name string
 
-	addr   netip.Addr
-	thread *linux.Thread
-	ns     netns.NsHandle
-	card   int // TUN descriptor, or -1
+	listens []netip.AddrPort // guarded by Hub.changing
+	addr    netip.Addr
+	thread  *linux.Thread
+	ns      netns.NsHandle
+	card    int // TUN descriptor, or -1
 }
 
 // Hub is a running network.
 type Hub struct {
-	nodes []*Node
-	wg    sync.WaitGroup
-	open  context.Context // cancelled when the hub closes
-	shut  context.CancelFunc
-	bell  int // eventfd that is signalled when the hub closes
+	wg   sync.WaitGroup
+	open context.Context // cancelled when the hub closes
+	shut context.CancelFunc
+	bell int // eventfd that is signalled when the hub closes
 
-	mu   sync.Mutex // guards the fields below
-	ways map[[2]string][]*change
-	pipe map[[2]string]*pipe
-	rng  *rand.Rand
+	changing sync.Mutex // serializes Add and Route
+
+	mu    sync.Mutex // guards the fields below
+	nodes []*Node    // only appended to
+	ways  map[[2]string][]*change
+	pipe  map[[2]string]*pipe
+	rng   *rand.Rand
 }
 
 // Available returns why this machine cannot have a hub, or the machines that it connects.
@@ -96,17 +98,52 @@ func New(names []string, seed uint64) (*Hub, error) {
 	}
 	open, shut := context.WithCancel(context.Background())
 	h := &Hub{open: open, shut: shut, bell: bell, ways: map[[2]string][]*change{}, pipe: map[[2]string]*pipe{}, rng: rand.New(rand.NewPCG(seed, 11))}
-	for i, name := range names {
-		n, err := newNode(name, netip.AddrFrom4([4]byte{10, 77, 0, byte(i + 1)}))
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("cannot create the network of %s: %w", name, err), h.Close())
+	for _, name := range names {
+		if err := h.Add(name); err != nil {
+			return nil, errors.Join(err, h.Close())
 		}
-		h.nodes = append(h.nodes, n)
-	}
-	for _, n := range h.nodes {
-		h.wg.Go(func() { h.serve(n) })
 	}
 	return h, nil
+}
+
+// maxNodes is the number of addresses in the hub's subnet.
+const maxNodes = 254
+
+// Add connects another node, unless the network has it already.
+func (h *Hub) Add(name string) error {
+	h.changing.Lock()
+	defer h.changing.Unlock()
+	nodes := h.all()
+	if h.named(name) != nil {
+		return nil
+	} else if len(nodes) == maxNodes {
+		return status.Errorf(status.Invalid, "cannot connect %s: the network has at most %d nodes", name, maxNodes)
+	}
+	n, err := newNode(name, netip.AddrFrom4([4]byte{10, 77, 0, byte(len(nodes) + 1)}))
+	if err != nil {
+		return fmt.Errorf("cannot create the network of %s: %w", name, err)
+	}
+	h.mu.Lock()
+	h.nodes = append(h.nodes, n)
+	h.mu.Unlock()
+	h.wg.Go(func() { h.serve(n) })
+	return nil
+}
+
+func (h *Hub) all() []*Node {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.nodes
+}
+
+// named returns nil for an unknown name.
+func (h *Hub) named(name string) *Node {
+	for _, n := range h.all() {
+		if n.Name == name {
+			return n
+		}
+	}
+	return nil
 }
 
 // Self names the node of this process and its children. Its network namespace is changed
@@ -163,7 +200,7 @@ func (n *Node) plug() error {
 	if err := errors.Join(nl.LinkSetUp(lo), nl.LinkSetMTU(k, cardMTU), nl.AddrAdd(k, addr), nl.LinkSetUp(k)); err != nil {
 		return err
 	}
-	// Let connections to 127.0.0.1 leave through the NIC and arrive at another node.
+	// Let connections to loopback addresses leave through the NIC and arrive at another node.
 	for _, dev := range []string{"all", card} {
 		if err := os.WriteFile("/proc/sys/net/ipv4/conf/"+dev+"/route_localnet", []byte("1"), 0); err != nil {
 			return err
@@ -172,71 +209,72 @@ func (n *Node) plug() error {
 	return nil
 }
 
-// Join configures which node listens on which ports. Afterwards a connection to a port of 127.0.0.1
-// reaches the node that owns the port.
-func (h *Hub) Join(ports map[string][]string) error {
-	var owners []string
-	for _, n := range h.nodes {
-		n.Ports = ports[n.Name]
-		for _, p := range n.Ports {
-			owners = append(owners, p+" : "+n.addr.String())
+// Route sets the loopback addresses on which some nodes listen. Afterwards a connection to one of them
+// reaches its node from every node. Existing connections stay.
+func (h *Hub) Route(listens map[string][]netip.AddrPort) error {
+	h.changing.Lock()
+	defer h.changing.Unlock()
+	nodes := h.all()
+	for _, n := range nodes {
+		if addrs, ok := listens[n.Name]; ok {
+			n.listens = addrs
 		}
 	}
-	for _, n := range h.nodes {
-		if err := n.thread.Do(func() error { return n.route(owners) }); err != nil {
-			return err
+	for _, n := range nodes {
+		if err := n.thread.Do(func() error { return machines.Nft(n.rules(nodes)) }); err != nil {
+			return fmt.Errorf("cannot set up the network of %s: %w", n.Name, err)
 		}
 	}
 	return nil
 }
 
-func (n *Node) route(owners []string) error {
-	own := ""
-	if len(n.Ports) > 0 {
-		own = "ip daddr 127.0.0.1 tcp dport { " + strings.Join(n.Ports, ", ") + " } accept\n"
+// rules translate a loopback address to that of its node's NIC, and back on arrival.
+func (n *Node) rules(nodes []*Node) string {
+	var out, come strings.Builder
+	for _, owner := range nodes {
+		for _, a := range owner.listens {
+			if owner == n {
+				fmt.Fprintf(&come, "  iifname %q tcp dport %d dnat to %s\n", card, a.Port(), a.Addr())
+			} else if !slices.Contains(n.listens, a) {
+				fmt.Fprintf(&out, "  ip daddr %s tcp dport %d dnat to %s\n", a.Addr(), a.Port(), owner.addr)
+			}
+		}
 	}
-	rules := fmt.Sprintf(`table ip hub
-delete table ip hub
+	return fmt.Sprintf(`table ip hub
+flush table ip hub
 table ip hub {
  chain out {
   type nat hook output priority -100;
-  %sip daddr 127.0.0.1 dnat to tcp dport map { %s }
- }
+%s }
  chain come {
   type nat hook prerouting priority -100;
-  iifname %q ip daddr %s dnat to 127.0.0.1
- }
+%s }
  chain leave {
   type nat hook postrouting priority 100;
-  oifname %q ip saddr 127.0.0.1 masquerade
+  oifname %q ip saddr 127.0.0.0/8 masquerade
  }
 }
-`, own, strings.Join(owners, ", "), card, n.addr, card)
-	if err := machines.Nft(rules); err != nil {
-		return fmt.Errorf("cannot set up the network of %s: %w", n.Name, err)
-	}
-	return nil
+`, &out, &come, card)
 }
 
 // Namespace returns the path of a node's network namespace for nsenter(1) and setns(2). It is valid
 // while this process runs.
 func (h *Hub) Namespace(name string) string {
-	i := slices.IndexFunc(h.nodes, func(n *Node) bool { return n.Name == name })
-	return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), int(h.nodes[i].ns))
+	return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), int(h.named(name).ns))
 }
 
 // In runs f on a node's thread. Sockets and processes created there belong to the node.
 func (h *Hub) In(name string, f func() error) error {
-	i := slices.IndexFunc(h.nodes, func(n *Node) bool { return n.Name == name })
-	if i < 0 {
+	n := h.named(name)
+	if n == nil {
 		return status.Errorf(status.NotFound, "the network has no node %q", name)
 	}
-	return h.nodes[i].thread.Do(f)
+	return n.thread.Do(f)
 }
 
 // Names lists all nodes.
 func (h *Hub) Names() (out []string) {
-	for _, n := range h.nodes {
+	for _, n := range h.all() {
 		out = append(out, n.Name)
 	}
 	return out

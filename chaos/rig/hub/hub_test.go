@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"syscall"
 	"testing"
@@ -46,11 +47,7 @@ func rig(t *testing.T) (h *Hub, addr string) {
 		}
 	}()
 	t.Cleanup(func() { _ = l.Close() })
-	_, port, err := net.SplitHostPort(l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Join(map[string][]string{"b": {port}}); err != nil {
+	if err := h.Route(map[string][]netip.AddrPort{"b": {netip.MustParseAddrPort(l.Addr().String())}}); err != nil {
 		t.Fatal(err)
 	}
 	return h, l.Addr().String()

@@ -48,7 +48,7 @@ func (h *Hub) owner(packet []byte) *Node {
 		return nil
 	}
 	addr := netip.AddrFrom4([4]byte(packet[16:20]))
-	for _, n := range h.nodes {
+	for _, n := range h.all() {
 		if n.addr == addr {
 			return n
 		}

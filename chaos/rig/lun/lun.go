@@ -16,6 +16,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // metadataBytes is the area at the start of the disk that holds the journal and the bitmaps. Writes
@@ -26,6 +28,19 @@ const metadataBytes = 16 << 20
 type LUN struct {
 	pool, dir string // mount points of the tmpfs and of the file system
 	size      int64
+}
+
+// Available returns why this process cannot create a LUN, or nil.
+func Available() error {
+	for _, program := range []string{"mount", "mkfs.ext4", "fallocate"} {
+		if _, err := exec.LookPath(program); err != nil {
+			return status.Errorf(status.Unsupported, "a failed writeback needs the program %s: install it", program)
+		}
+	}
+	if err := unix.Access("/dev/loop-control", unix.R_OK|unix.W_OK); err != nil {
+		return status.Errorf(status.Unsupported, "a failed writeback needs root and loop devices: /dev/loop-control: %w", err)
+	}
+	return nil
 }
 
 // New mounts a file system of size bytes, at most 16 GiB, below the directory dir.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -75,11 +76,11 @@ func newWorld(t *testing.T) *world {
 	}
 	w.must(err)
 	t.Cleanup(func() { w.must(errors.Join(w.hub.In("far", Forbid), w.hub.Close())) })
-	var ports [2]string
-	w.addr, ports[0] = w.listen()
-	w.other, ports[1] = w.listen()
-	w.must(w.hub.Join(map[string][]string{"far": ports[:]}))
-	w.host = exec.Command(os.Args[0], "host", "run", "--config", "/"+ports[0])
+	var port string
+	w.addr, port = w.listen()
+	w.other, _ = w.listen()
+	w.must(w.hub.Route(map[string][]netip.AddrPort{"far": {netip.MustParseAddrPort(w.addr), netip.MustParseAddrPort(w.other)}}))
+	w.host = exec.Command(os.Args[0], "host", "run", "--config", "/"+port)
 	in, err := w.host.StdinPipe()
 	w.must(err)
 	w.must(w.hub.In("far", w.host.Start))

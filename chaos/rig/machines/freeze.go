@@ -1,4 +1,6 @@
-package lifecycle
+// This file stops all threads of a process, so that its files do not change.
+
+package machines
 
 import (
 	"bytes"
@@ -9,28 +11,29 @@ import (
 	"slices"
 	"syscall"
 	"time"
-
-	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // freezeAttempt is how long the threads of a process get to stop.
 const freezeAttempt = time.Second
 
-// freeze stops a daemon, and returns when none of its threads runs.
-func freeze(ctx context.Context, d *daemon) error {
-	err := stopThreads(ctx, func(s syscall.Signal) { send(s, d) }, func() bool { return threadsRun(d.proc.Process().Pid()) })
-	if err != nil {
-		return fmt.Errorf("stop the threads of %s: %w", d.name, err)
+// Freeze stops a process, and returns when none of its threads runs.
+func Freeze(ctx context.Context, pid int) error {
+	signal := func(s syscall.Signal) { _ = syscall.Kill(pid, s) } // one that has exited has no threads
+	if err := stopThreads(ctx, signal, func() bool { return threadsRun(pid) }); err != nil {
+		return fmt.Errorf("stop the threads of process %d: %w", pid, err)
 	}
 	return nil
 }
 
+// Thaw resumes a process after Freeze.
+func Thaw(pid int) { _ = syscall.Kill(pid, syscall.SIGCONT) } // it may have exited
+
 // stopThreads resumes the process between attempts, because a thread may wait in the kernel for one that
 // has stopped. Closing a KVM guest, as the accelerator probe does, waits for a worker thread of the process.
 func stopThreads(ctx context.Context, signal func(syscall.Signal), running func() bool) error {
-	return machines.Wait{Every: freezeAttempt / 10, Timeout: commandWait}.Retry(ctx, func() error {
+	return Wait{Every: freezeAttempt / 10, Timeout: 3 * time.Minute}.Retry(ctx, func() error {
 		signal(syscall.SIGSTOP)
-		err := machines.Wait{Every: time.Millisecond, Timeout: freezeAttempt}.UntilTrue(ctx, "no thread runs", func() bool { return !running() })
+		err := Wait{Every: time.Millisecond, Timeout: freezeAttempt}.UntilTrue(ctx, "no thread runs", func() bool { return !running() })
 		if err != nil {
 			signal(syscall.SIGCONT)
 		}
