@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/sick"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -131,13 +133,24 @@ func TestDamageIsFound(t *testing.T) {
 	})
 	succeed(t, machines.Wait{}.Until(t.Context(), "the misread blocks are intact", func() error { return scrub("host-3") }))
 
-	succeed(t, f.Restart("host-3")) // it saves its index
-	succeed(t, f.awaitStore(t.Context(), "host-3", filepath.Join(f.Dir(), "host-3", "store-1")))
+	store := filepath.Join(f.Dir(), "host-3", "store-1")
+	succeed(t, errors.Join(f.Restart("host-3"), f.awaitStore(t.Context(), "host-3", store))) // it saves its index
 	f.with(fault.DamageIndex, "host-3", "", func() {
-		succeed(t, f.Kill("host-3"))
-		f.awaitLog("host-3", "INDEXTEXT")
+		var overwritten int
+		var previous []byte
+		_, err := sick.Corrupt(store, func(block []byte) bool { // only reads, because it chooses none
+			if bytes.HasPrefix(previous, []byte(indexMagic)) && bytes.Count(block, junk()[:1]) >= len(block)-1 {
+				overwritten++
+			}
+			previous = append(previous[:0], block...)
+			return false
+		})
+		if err != nil || overwritten == 0 {
+			t.Errorf("no index segment is overwritten: %v", err)
+		}
+		succeed(t, errors.Join(f.Kill("host-3"), f.awaitStore(t.Context(), "host-3", store), scrub("host-3")))
 	})
-	f.with(fault.DamageLog, "meta-2", "", func() { f.awaitLog("meta-2", "LOGTEXT") })
+	f.with(fault.DamageLog, "meta-2", "", func() { f.awaitLog("meta-2", "this metadata node's data is corrupt") })
 }
 
 func TestFailedWritebackFailsTheStore(t *testing.T) {
@@ -147,7 +160,7 @@ func TestFailedWritebackFailsTheStore(t *testing.T) {
 	}
 	f.with(fault.FailWriteback, "host-2", "", func() {
 		f.write()
-		f.await(true, "failed", "store", "ls")
+		f.await(true, "failed: ", "store", "ls")
 	})
 	succeed(t, f.WaitStores(t.Context(), defaultNodes))
 	if info, err := os.Lstat(f.storesOf("host-2")[0].Path); err != nil || !info.Mode().IsRegular() {
