@@ -29,33 +29,18 @@ type vmFigure struct {
 	unit       string
 	rounds     int
 	most       float64 // limit for every round; 0: the round only has to succeed
-	least      float64 // minimum for the median; 0: none
-	follows    bool    // on four hosts, with the default rebalancing of a new cluster
-	small      bool    // on one host and one metadata node, without a Linux guest
 	run        func(ctx context.Context, l *vmLab) error
 }
 
 // vmFigures lists all measurements, fastest first.
 var vmFigures = []vmFigure{
 	{name: "kill", what: "restart of a killed QEMU", unit: "s", most: 2, rounds: 20, run: killedQEMU},
-	{name: "crash-report", what: "a guest panics or KVM stops it, until the status says so", unit: "s", most: 10, rounds: 10, small: true, run: crashReports},
-	{name: "crash-restart", what: "a guest panics or KVM stops it, until it boots again", unit: "s", most: 30, rounds: 10, small: true, run: crashRestarts},
 	{name: "stop", what: "stop of an unresponsive guest, beyond its timeout", unit: "s", most: 3, rounds: 10, run: deadGuest},
 	{name: "clones", what: "creation of 50 VMs from an image", unit: "s", most: 30, rounds: 3, run: clones},
-	{name: "reboot", what: "guest reboot on the same host", unit: "s", rounds: 100, run: reboots},
-	{name: "plug", what: "disk hot-plug or unplug", unit: "s", most: 2, rounds: 100, run: plugs},
-	{name: "clock", what: "guest clock error 2 s after a pause of 10 s", unit: "ms", most: 100, rounds: 5, run: clocks},
 	{name: "migration", what: "network downtime during live migration", unit: "s", most: 1, rounds: 10, run: silences},
 	{name: "pause", what: "difference between measured and reported downtime", unit: "ms", most: 100, rounds: 10, run: reportedPauses},
-	{name: "busy", what: "downtime of a guest that dirties memory faster than a 1 Gbit/s link", unit: "s", most: 1, rounds: 10, run: busyPauses},
-	{name: "network", what: "throughput of a bridged NIC ÷ plain QEMU's", least: 0.9, rounds: 5, run: throughput},
-	{name: "boot-storm", what: "network traffic ÷ distinct bytes that 50 clones read on a host without their image", unit: "×", most: 2, rounds: 3, follows: true, run: bootStorm},
-	{name: "follow", what: "live migration to a host without the data, until 90 % of reads are local", unit: "s", most: 120, rounds: 5, follows: true, run: followMigration},
-	{name: "follow-lost", what: "failover to a host without the data, until 90 % of reads are local", unit: "s", most: 120, rounds: 5, follows: true, run: followFailover},
-	{name: "follow-image", what: "the same as follow, for a VM made from an image", unit: "s", most: 120, rounds: 3, follows: true, run: followImage},
 	{name: "lost", what: "VM failover after a host dies", unit: "s", most: 15, rounds: 50, run: lostHosts},
 	{name: "lost-leader", what: "VM failover after a host and the metadata leader die", unit: "s", most: 15, rounds: 50, run: lostLeaders},
-	{name: "gateway", what: "automatic I/O recovery of a libvirt guest after its gateway dies", unit: "s", rounds: 20, run: libvirtKills},
 	{name: "twice", what: "VM failover after a host hangs, without split brain", unit: "s", rounds: 100, run: hungHosts},
 }
 
@@ -68,18 +53,9 @@ func VMFigures() string {
 	})
 }
 
-// VMNeedsImage reports whether the named figures need VMConfig.Image.
-func VMNeedsImage(names []string) bool {
-	todo, _ := chosen(names) // RunVM reports a wrong name
-	return slices.ContainsFunc(todo, func(f vmFigure) bool { return !f.small })
-}
-
 func (f *vmFigure) wanted() string {
-	switch {
-	case f.most > 0:
+	if f.most > 0 {
 		return fmt.Sprintf("≤ %g %s", f.most, f.unit)
-	case f.least > 0:
-		return fmt.Sprintf("≥ %g", f.least)
 	}
 	return "always"
 }
@@ -147,7 +123,7 @@ func chosen(names []string) (out []vmFigure, err error) {
 func (c *VMConfig) measure(ctx context.Context, f vmFigure) (out VMFigure, accel string, err error) {
 	out = VMFigure{Name: f.name, What: f.what, Wanted: f.wanted(), Unit: f.unit, Rounds: cmp.Or(c.Rounds, f.rounds), Each: []float64{}}
 	c.talk("%s: %s", f.name, f.what)
-	l, err := startVMs(ctx, c, &out, f)
+	l, err := startVMs(ctx, c, &out)
 	if err != nil {
 		return out, "", err
 	}
@@ -157,17 +133,13 @@ func (c *VMConfig) measure(ctx context.Context, f vmFigure) (out VMFigure, accel
 	return out, l.accel, err
 }
 
-// judge sets Met. A limit applies to every round, and a minimum ratio to the median.
+// judge sets Met. A limit applies to every round.
 func (v *VMFigure) judge(f vmFigure) {
 	v.Met = len(v.Each) == v.Rounds
 	if len(v.Each) == 0 {
 		return
 	}
 	v.Median, v.Worst = median(v.Each), slices.Max(v.Each)
-	if f.least > 0 {
-		v.Worst = slices.Min(v.Each)
-		v.Met = v.Met && v.Median >= f.least
-	}
 	if f.most > 0 {
 		v.Met = v.Met && v.Worst <= f.most
 	}

@@ -26,7 +26,6 @@ const (
 	lanBridge = "br0"
 	lanHere   = "10.7.0.1"
 	lanGuest  = "10.7.0.2"
-	lanPlain  = "10.7.0.3" // of a guest without cairn
 )
 
 func makeLAN() error {
@@ -60,22 +59,12 @@ const (
 	wrongMax = 3                      // failed rounds after which the rest are skipped
 )
 
-func startVMs(ctx context.Context, cfg *VMConfig, out *VMFigure, f vmFigure) (*vmLab, error) {
-	hosts, args := 3, []string{"--bridge", lanBridge}
-	switch {
-	case f.follows:
-		hosts = 4
-	case f.small:
-		hosts, args = 1, []string{"--meta-nodes", "1", "--store-size", "1G"}
-	}
-	c, err := cluster.Start(ctx, cluster.Config{Bin: cfg.Bin, Hosts: hosts, Args: args})
+func startVMs(ctx context.Context, cfg *VMConfig, out *VMFigure) (*vmLab, error) {
+	c, err := cluster.Start(ctx, cluster.Config{Bin: cfg.Bin, Args: []string{"--bridge", lanBridge}})
 	if err != nil {
 		return nil, err
 	}
 	l := &vmLab{Cluster: c, cfg: cfg, out: out}
-	if f.follows || f.small {
-		return l, nil
-	}
 	if err := l.do(ctx, "place", "policy", "--rebalance", "off"); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
@@ -145,32 +134,6 @@ func (l *vmLab) make(ctx context.Context, name string, more ...string) error {
 // makeBlank defines a VM with nothing to boot. It starts fastest and never responds.
 func (l *vmLab) makeBlank(ctx context.Context, name string) error {
 	return l.make(ctx, name, "--memory", "64M")
-}
-
-// startSector starts a boot-sector guest on host-1, and waits until it has printed ready.
-func (l *vmLab) startSector(ctx context.Context, name string, s guest.Sector, ready string) (v cluster.VM, err error) {
-	image := filepath.Join(l.Dir(), name+".raw")
-	if err := s.WriteImage(image); err != nil {
-		return v, err
-	}
-	l.vms = append(l.vms, name)
-	for _, args := range [][]string{{"volume", "import", name, image, "--format", "raw"}, {"vm", "create", name, "--volume", name, "--memory", "128M"}, {"vm", "start", name, "--host", "host-1"}} {
-		if err := l.do(ctx, args...); err != nil {
-			return v, err
-		}
-	}
-	if err := l.awaitSerial(ctx, name, ready); err != nil {
-		return v, err
-	}
-	return l.settled(ctx, name)
-}
-
-// awaitSerial waits until a guest on host-1 has printed text.
-func (l *vmLab) awaitSerial(ctx context.Context, name, text string) error {
-	return l.until(ctx, "VM "+name+" prints "+text, func() bool {
-		said, err := os.ReadFile(filepath.Join(l.Dir(), "host-1", "vm", name, "console.log"))
-		return err == nil && strings.Contains(string(said), text)
-	})
 }
 
 // running returns the pid and host of a VM's QEMU whose guest is running, ignoring the pid not. The

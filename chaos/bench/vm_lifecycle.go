@@ -1,4 +1,4 @@
-// This file measures VM restart, stop, creation, reboot and disk hot-plug.
+// This file measures VM restart, stop and creation.
 
 package bench
 
@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -89,64 +88,4 @@ func clones(ctx context.Context, l *vmLab) error {
 		}
 		return time.Since(begun).Seconds(), nil
 	})
-}
-
-// booted matches the line that the guest prints when it has booted.
-var booted = regexp.MustCompile("cairn guest ready")
-
-func reboots(ctx context.Context, l *vmLab) error {
-	g, err := l.boot(ctx, "m", "host-1")
-	if err != nil {
-		return err
-	}
-	was, err := l.vm(ctx, "m")
-	if err != nil {
-		return err
-	}
-	err = l.each(ctx, func(ctx context.Context, _ int) (float64, error) {
-		if _, err := g.sh(ctx, "(usleep 100000; reboot -f) >/dev/null 2>&1 &"); err != nil {
-			return 0, err
-		}
-		begun := time.Now()
-		if _, err := g.con.Expect(ctx, booted); err != nil {
-			return 0, err
-		}
-		took := time.Since(begun).Seconds()
-		if err := g.con.Login(ctx); err != nil {
-			return 0, err
-		}
-		if is, err := l.vm(ctx, "m"); err != nil || is.Host != was.Host || is.Pid != was.Pid || is.State != "running" {
-			return 0, fmt.Errorf("the VM changed from %+v to %+v: %w", was, is, err)
-		}
-		return took, nil
-	})
-	return errors.Join(err, g.con.Close())
-}
-
-// plugs hot-plugs and unplugs a disk, and reports the slower of the two.
-func plugs(ctx context.Context, l *vmLab) error {
-	g, err := l.boot(ctx, "m", "host-1")
-	if err == nil {
-		err = l.do(ctx, "volume", "create", "data", "--size", "64M")
-	}
-	if err != nil {
-		return err
-	}
-	err = l.each(ctx, func(ctx context.Context, _ int) (float64, error) {
-		begun := time.Now()
-		if err := l.do(ctx, "vm", "disk", "add", "m", "data"); err != nil {
-			return 0, err
-		}
-		if _, err := g.con.Must(ctx, "while ! grep -q data /sys/block/vdb/serial 2>/dev/null; do usleep 10000; done"); err != nil {
-			return 0, err
-		}
-		there := time.Since(begun)
-		if err := l.do(ctx, "vm", "disk", "rm", "m", "data", "--force"); err != nil {
-			return 0, err
-		}
-		gone := time.Since(begun) - there
-		_, err := g.con.Must(ctx, "! [ -e /sys/block/vdb ]")
-		return max(there, gone).Seconds(), err
-	})
-	return errors.Join(err, g.con.Close())
 }

@@ -34,11 +34,9 @@ const pingEvery = 10 * time.Millisecond
 
 // ICMP types, and field offsets from the start of the IPv4 header.
 const (
-	icmpEchoReply, icmpEcho   = 0, 8
-	icmpTime, icmpTimeReply   = 13, 14
-	ipTTL                     = 8
-	ipHeader                  = 20
-	icmpReceived, icmpTimeEnd = ipHeader + 12, ipHeader + 20
+	icmpEchoReply, icmpEcho = 0, 8
+	ipTTL                   = 8
+	ipHeader                = 20
 )
 
 // icmpSocket opens a raw ICMP socket with a receive timeout.
@@ -140,40 +138,4 @@ func (p *pings) close() error {
 	close(p.stop)
 	p.wg.Wait()
 	return errors.Join(p.err, unix.Close(p.fd))
-}
-
-// clockOf returns how far a guest's clock is ahead, using an ICMP timestamp request. The reply is
-// in milliseconds since midnight.
-func clockOf(addr string) (time.Duration, error) {
-	fd, err := icmpSocket(2 * time.Second)
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = unix.Close(fd) }() // nothing was written
-	asked := time.Now()
-	if err := unix.Sendto(fd, icmp(icmpTime, 20), 0, inet4(addr)); err != nil {
-		return 0, err
-	}
-	for b := make([]byte, 256); ; {
-		n, _, err := unix.Recvfrom(fd, b, 0)
-		if errors.Is(err, unix.EINTR) {
-			continue
-		}
-		if err != nil {
-			return 0, fmt.Errorf("no ICMP timestamp reply from the guest: %w", err)
-		}
-		if n < icmpTimeEnd || b[ipHeader] != icmpTimeReply {
-			continue
-		}
-		when := asked.Add(time.Since(asked) / 2).UTC()
-		is := time.Duration(binary.BigEndian.Uint32(b[icmpReceived:])) * time.Millisecond
-		off := is - when.Sub(when.Truncate(24*time.Hour))
-		switch day := 24 * time.Hour; { // one clock has passed midnight
-		case off > day/2:
-			off -= day
-		case off < -day/2:
-			off += day
-		}
-		return off, nil
-	}
 }

@@ -18,6 +18,17 @@ const most = 8 * time.Minute
 // programs lists what the rig runs.
 var programs = []string{"unshare", "ip", "busybox", "libvirtd", "virsh", "qemu-system-x86_64"}
 
+// insideEnv marks a process as running in the namespaces, and holds the guest image's paths.
+const insideEnv = "CAIRN_LIBVIRT_TEST"
+
+// privateMounts hides the directories that libvirtd writes to, and this machine's network devices.
+const privateMounts = `
+for d in /run /var/lib /var/cache /var/log; do mount -t tmpfs none $d; mkdir $d/libvirt; done
+mount -t sysfs none /sys
+ip link set lo up
+"$@" || exit $?
+exit 0`
+
 // enterErr is why the tests could not be started in private namespaces.
 var enterErr error
 
@@ -44,7 +55,8 @@ func requireRig(t *testing.T) {
 	}
 }
 
-// enter runs this program again in namespaces of its own.
+// enter runs this program again in namespaces of its own. Their init process is a shell, which reaps the QEMU
+// processes that libvirtd orphans. When it exits, all remaining processes are killed.
 func enter() (int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), most)
 	defer cancel()
@@ -52,7 +64,8 @@ func enter() (int, error) {
 	if err != nil {
 		return 1, err
 	}
-	cmd := Enter(ctx, img, os.Args...)
+	cmd := exec.CommandContext(ctx, "unshare", append([]string{"--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-euc", privateMounts, "bash"}, os.Args...)...)
+	cmd.Env = append(os.Environ(), insideEnv+"="+img.Kernel+"\n"+img.Initrd+"\n"+img.Append)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
 		return 1, err

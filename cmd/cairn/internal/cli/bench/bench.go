@@ -49,7 +49,7 @@ func Command(c *command.Cluster) *cobra.Command {
 	cmd.Flags().StringVar(&cfg.Only, "only", "", "substring that selects workloads by name")
 	cmd.AddCommand(benchClusterCommand(c), benchProductionCommand(), benchCasesCommand(), benchIndexCommand(), benchIdleCommand(), benchRestartCommand(), benchVhostCommand(),
 		benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchResticCommand(), benchSecureCommand(), benchReleaseCommand(), benchVMCommand(),
-		benchGatewayCommand(), benchVictimCommand())
+		benchVictimCommand())
 	return cmd
 }
 

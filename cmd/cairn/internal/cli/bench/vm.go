@@ -5,7 +5,6 @@ package bench
 import (
 	"context"
 	"os"
-	"strconv"
 
 	"github.com/spf13/cobra"
 
@@ -24,7 +23,7 @@ func benchVMCommand() *cobra.Command {
 	})
 	cmd := out.On(&cobra.Command{
 		Use:   "vm [FIGURE...]",
-		Short: "Measure VM recovery from reboots, QEMU crashes and host failures, and live migration",
+		Short: "Measure VM recovery from QEMU crashes and host failures, and live migration",
 		Long: "Measure how quickly VMs recover and how their network traffic is affected, with real guests on a\n" +
 			"cluster of real processes. Running all measurements takes hours.\n" +
 			"\nRequires QEMU, and root because it runs in its own network namespace. The first run downloads " +
@@ -32,10 +31,8 @@ func benchVMCommand() *cobra.Command {
 			bench.VMFigures(),
 		Example: "  cairn bench vm kill stop clones\n  cairn bench vm lost --rounds 5 -o json",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if bench.VMNeedsImage(args) {
-				if cfg.Image, err = guest.Ensure(cmd.Context(), guest.Config{Storage: true}); err != nil { // may need the network
-					return err
-				}
+			if cfg.Image, err = guest.Ensure(cmd.Context(), guest.Config{Storage: true}); err != nil { // may need the network
+				return err
 			}
 			done, code, err := cell.Isolate()
 			if err != nil {
@@ -49,19 +46,4 @@ func benchVMCommand() *cobra.Command {
 	})
 	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 0, "number of rounds per measurement (default: depends on the measurement)")
 	return cmd
-}
-
-// benchGatewayCommand is a helper process that `cairn bench vm gateway` runs next to a libvirtd.
-func benchGatewayCommand() *cobra.Command {
-	return &cobra.Command{
-		Use: "vm-gateway ROUNDS", Hidden: true, Args: cobra.ExactArgs(1),
-		Short: "Repeatedly kill the gateway of a libvirt domain", Example: "  cairn bench vm-gateway 20",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			n, err := strconv.Atoi(args[0])
-			if err != nil {
-				return err
-			}
-			return bench.KillGateways(cmd.Context(), os.Stdout, n)
-		},
-	}
 }

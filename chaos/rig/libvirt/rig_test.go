@@ -1,8 +1,7 @@
-// Package libvirt runs VMs of a real libvirtd on the volumes of a real cluster.
+// Package libvirt tests VMs of a real libvirtd on the volumes of a real cluster.
 //
 // The rig consists of two libvirtd instances with separate directories, and a cluster with a
-// gateway for each. It runs in private namespaces that end with the calling process. Checking
-// results is left to the tests and to chaos/bench.
+// gateway for each. It runs in private namespaces that end with the calling process.
 package libvirt
 
 import (
@@ -16,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"testing"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
@@ -81,7 +81,7 @@ const awaitMost = 100 * time.Second
 
 // rig is a cluster with a libvirtd and a watcher on each of its first two hosts.
 type rig struct {
-	t   T
+	t   *testing.T
 	ctx context.Context
 	c   *cluster.Cluster
 	bin string
@@ -92,7 +92,7 @@ type rig struct {
 }
 
 // start starts a rig that runs the cairn binary bin.
-func start(ctx context.Context, t T, bin string) *rig {
+func start(ctx context.Context, t *testing.T, bin string) *rig {
 	t.Helper()
 	c, err := cluster.Start(ctx, cluster.Config{Bin: bin})
 	if err != nil {
