@@ -97,11 +97,6 @@ func (c *Cluster) breakSystemDisk(ctx context.Context, a fault.Action, name stri
 	if err := d.MakeReadOnly(); err != nil {
 		return nil, err
 	}
-	return func() error {
-		on, err := c.takeDown(name)
-		if err == nil {
-			err = d.Remount(context.WithoutCancel(ctx))
-		}
-		return errors.Join(err, on())
-	}, nil
+	remount := func() error { return d.Remount(context.WithoutCancel(ctx)) }
+	return func() error { return c.rebootWith(name, remount) }, nil
 }

@@ -1,4 +1,4 @@
-// This file replaces a host's disks with empty ones or with earlier copies.
+// This file replaces a host's disks with empty ones.
 
 package cluster
 
@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -129,36 +128,4 @@ func (c *Cluster) forget(ctx context.Context, host string, old []Store) error {
 		}
 	}
 	return err
-}
-
-// rollback copies a host's disks, and undo restores the copies. An image of the whole machine also
-// includes the index pages and the record by which a host detects an outdated disk.
-func (c *Cluster) rollback(host string, machine bool) (undo func() error, err error) {
-	n, err := c.configOf(host)
-	if err != nil {
-		return nil, err
-	}
-	saved := n.storePaths()
-	err = c.stopped(host, func() (err error) {
-		for _, kind := range []string{"pages", "seen"} {
-			if files, _ := filepath.Glob(filepath.Join(n.Dir, kind+"-[0-9]*")); machine { // the pattern is valid
-				saved = append(saved, files...)
-			}
-		}
-		for i, f := range saved {
-			if target, linkErr := os.Readlink(f); linkErr == nil { // a store that is kept off the system disk
-				saved[i] = target
-			}
-			err = errors.Join(err, machines.CopyTree(context.Background(), saved[i], saved[i]+".old"))
-		}
-		return err
-	})
-	return func() error {
-		return c.stopped(host, func() (err error) {
-			for _, f := range saved {
-				err = errors.Join(err, os.RemoveAll(f), os.Rename(f+".old", f))
-			}
-			return err
-		})
-	}, err
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"net/netip"
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/proto/status"
@@ -35,7 +36,9 @@ func (c *Cluster) changeFiles(ctx context.Context, a fault.Action, name string) 
 	case fault.Wipe:
 		return nil, c.wipe(ctx, name)
 	case fault.Rollback:
-		return c.rollback(name, a.How == "machine")
+		return c.rollback(lasting, name, a.How == "machine")
+	case fault.SystemRollback:
+		return c.rollbackSystem(lasting, name)
 	case fault.Corrupt:
 		share, _ := fault.Share(cmp.Or(a.How, "1%"))
 		rng := rand.New(rand.NewPCG(c.cfg.Seed, uint64(a.At)))
@@ -47,7 +50,7 @@ func (c *Cluster) changeFiles(ctx context.Context, a fault.Action, name string) 
 	case fault.LateKey:
 		return c.restartWith(name, func() (func() error, error) { return c.HideKey(name, "default") })
 	case fault.Readdress:
-		return nil, c.moveMachine(name)
+		return nil, c.rebootWith(name, func() error { return c.Readdress(map[string]netip.Addr{name: c.unusedAddr()}) })
 	case fault.Clone:
 		return c.clone(lasting, name)
 	}

@@ -201,10 +201,17 @@ func TestHostMissesItsDisksAndKeys(t *testing.T) {
 	f.await(true, "nbd", "volume", "attach", "secret", "--host", "host-3")
 }
 
-func TestMachineIsReaddressedAndCloned(t *testing.T) {
-	f := startFaulty(t, fault.Readdress, fault.Clone)
+func TestMachineIsRevertedReaddressedAndCloned(t *testing.T) {
+	f := startFaulty(t, fault.SystemRollback, fault.Readdress, fault.Clone)
 	if f == nil {
 		return
+	}
+	earlier, later, store := filepath.Join(f.Dir(), "host-2", "earlier"), filepath.Join(f.Dir(), "host-2", "later"), f.storesOf("host-2")[0].Path
+	before, err := os.Stat(store)
+	succeed(t, errors.Join(err, os.WriteFile(earlier, nil, 0o600)))
+	f.with(fault.SystemRollback, "host-2", "", func() { succeed(t, os.Rename(earlier, later)) })
+	if after, err := os.Stat(store); err != nil || !os.SameFile(before, after) || !exists(earlier) || exists(later) {
+		t.Errorf("the directory is not reverted, or the store is: %v", err)
 	}
 	f.with(fault.Readdress, "host-2", "", func() {
 		f.awaitHost("host-2", func(h Host) bool { return h.Up && !strings.HasPrefix(h.DataAddr, "127.0.0.1:") })

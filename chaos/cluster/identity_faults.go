@@ -64,15 +64,6 @@ func (c *Cluster) unusedAddr() netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 77, byte(n >> 8), byte(n)})
 }
 
-// moveMachine reboots a host's machine with an unused address.
-func (c *Cluster) moveMachine(host string) error {
-	on, err := c.takeDown(host)
-	if err == nil {
-		err = c.Readdress(map[string]netip.Addr{host: c.unusedAddr()})
-	}
-	return errors.Join(err, on())
-}
-
 // CopyDisks copies the stores of one host, which is frozen meanwhile, to the paths of those of another, which
 // has not started yet. It is what cloning a machine does to them.
 func (c *Cluster) CopyDisks(ctx context.Context, from, to string) error {

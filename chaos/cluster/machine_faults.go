@@ -34,6 +34,15 @@ func (c *Cluster) takeDown(names ...string) (undo func() error, err error) {
 	return undo, c.KillMachines(names...)
 }
 
+// rebootWith calls do while a node's machine is down.
+func (c *Cluster) rebootWith(name string, do func() error) error {
+	on, err := c.takeDown(name)
+	if err = cmp.Or(err, c.KillAtOnce(name, name+"-guard")); err == nil { // it waits until they are gone
+		err = do()
+	}
+	return errors.Join(err, on())
+}
+
 // cachedFor is how long a disk holds writes in its volatile cache before the power cut.
 const cachedFor = 1200 * time.Millisecond
 

@@ -19,7 +19,7 @@ var (
 	systemFaults  = []fault.Verb{fault.SystemFull, fault.SystemSlow, fault.SystemReadOnly}
 
 	// These faults change a node's files. The first list needs nothing else.
-	plainFileFaults = []fault.Verb{fault.Corrupt, fault.DamageIndex, fault.DamageLog, fault.LateDisk, fault.WrongDisk, fault.DeleteDisk, fault.SwapDisks, fault.LateKey}
+	plainFileFaults = []fault.Verb{fault.Corrupt, fault.DamageIndex, fault.DamageLog, fault.LateDisk, fault.WrongDisk, fault.DeleteDisk, fault.SwapDisks, fault.LateKey, fault.SystemRollback}
 	fileFaults      = append([]fault.Verb{fault.Wipe, fault.Rollback, fault.FailWriteback, fault.Readdress, fault.Clone}, plainFileFaults...)
 )
 

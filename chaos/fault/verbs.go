@@ -50,6 +50,7 @@ const (
 	SystemFull     Verb = "system-full"      // another program has filled it
 	SystemSlow     Verb = "system-slow"      // it has added latency
 	SystemReadOnly Verb = "system-read-only" // its file system refuses writes after an error
+	SystemRollback Verb = "system-rollback"  // it is restored to an earlier state
 )
 
 // These verbs need a Breaker too. They damage what is stored, or what is read from it.
@@ -130,6 +131,7 @@ var usages = []Usage{
 	{Verb: NoFiles, Lasts: true, Means: "lower its limit of open files, so that it can open no further file or connection", down: true},
 	{Verb: Wipe, Hosts: true, Means: "replace its disks with empty ones", down: true},
 	{Verb: Rollback, Lasts: true, Hosts: true, How: "machine", Means: "copy its disks, and restore the copy after this time; `machine`: also restore the host's own state about them", down: true, check: oneOf("machine")},
+	{Verb: SystemRollback, Lasts: true, Means: "copy its system disk, and reboot its machine from the copy after this time; its stores keep their data", down: true},
 	{Verb: LateDisk, Lasts: true, Hosts: true, Means: "restart it without its first disk, which appears after this time", down: true},
 	{Verb: WrongDisk, Lasts: true, Hosts: true, How: "foreign", Means: "restart it with a `foreign`, `blank` or `shrunk` disk in place of its first, which returns after this time", down: true, check: oneOf("foreign", "blank", "shrunk")},
 	{Verb: DeleteDisk, Lasts: true, Hosts: true, Means: "delete the file of its first store while it runs, and replace its disks after this time", down: true},

@@ -99,11 +99,12 @@ func loseLastSecond(ctx context.Context, r *round, a []string) error {
 // forgetWrites flushes some writes, cuts the power, and takes them from the disks of d. A flush tells the
 // replicas that the one before it is complete, and they log that with the next write.
 func (r *round) forgetWrites(ctx context.Context, id string, d *daemon) error {
-	if err := r.copyImage(ctx, d); err != nil {
+	restore, err := r.rig.SaveMachine(ctx, d.name)
+	if err != nil {
 		return err
 	}
 	v := r.model.volumes[id]
-	err := r.asGuest(ctx, d.name, v.name, func(disk *openExport) error {
+	err = r.asGuest(ctx, d.name, v.name, func(disk *openExport) error {
 		for block := range int64(4) {
 			r.stamps++
 			w := write{offset: block * blockBytes, blocks: 1, value: r.stamps}
@@ -119,7 +120,7 @@ func (r *round) forgetWrites(ctx context.Context, id string, d *daemon) error {
 	}
 	r.machinesChanged()
 	r.blackOut()
-	return r.returnToImage(d)
+	return restore()
 }
 
 // goOnWithout waits until a volume is served from the replica on d alone.

@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"syscall"
-
-	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // machineEvents are outages and reboots.
@@ -248,8 +246,6 @@ func lateDisk(ctx context.Context, r *round, a []string) error {
 	return r.resume(ctx)
 }
 
-func (r *round) imageDir() string { return filepath.Join(r.dir, "image") }
-
 // saveImage takes a snapshot of a running host's disks, as a hypervisor would.
 func saveImage(ctx context.Context, r *round, a []string) error {
 	d, err := r.subject(ctx, a[0])
@@ -257,24 +253,7 @@ func saveImage(ctx context.Context, r *round, a []string) error {
 		return err
 	}
 	r.image = d
-	return r.copyImage(ctx, d)
-}
-
-func (r *round) copyImage(ctx context.Context, d *daemon) error {
-	if err := errors.Join(os.RemoveAll(r.imageDir()), os.Mkdir(r.imageDir(), 0o700)); err != nil {
-		return err
-	}
-	if err := freeze(ctx, d); err != nil {
-		return err
-	}
-	defer send(syscall.SIGCONT, d)
-	return errors.Join(machines.CopyTree(ctx, d.stateDir(), r.imageDir()), machines.CopyTree(ctx, filepath.Join(d.dir, "disks"), r.imageDir()))
-}
-
-func (r *round) returnToImage(d *daemon) (err error) {
-	for _, dir := range []string{d.stateDir(), filepath.Join(d.dir, "disks")} {
-		err = errors.Join(err, os.RemoveAll(dir), os.Rename(filepath.Join(r.imageDir(), filepath.Base(dir)), dir))
-	}
+	r.returnToImage, err = r.rig.SaveMachine(ctx, d.name)
 	return err
 }
 
@@ -298,7 +277,7 @@ func restoreImage(ctx context.Context, r *round, a []string) error {
 	stop(syscall.SIGKILL, crashed...)
 	r.powerOff(true, d)
 	r.powerOff(false, crashed...)
-	if err := r.returnToImage(d); err != nil {
+	if err := r.returnToImage(); err != nil {
 		return err
 	}
 	if err := r.start(crashed...); err != nil {

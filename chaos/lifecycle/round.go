@@ -90,6 +90,7 @@ type round struct {
 	sick              *sickness
 	failedExports     []string // those whose requests a sick disk was allowed to fail
 	image             *daemon  // the host of which an image was saved
+	returnToImage     func() error
 	saved             *metaBackup
 	repositoryHosts   []string // of the registered repository; nil if that is not certain
 	repositoryDamaged bool     // the registered repository has had damaged backups

@@ -30,13 +30,25 @@ func (r *rig) Break(ctx context.Context, a fault.Action, name string) (undo func
 		down()
 		return func() error { defer up(); return on() }, err
 	case fault.Readdress:
-		down, up := r.workloadOn(name).outage()
-		defer up()
-		defer down()
+		return nil, r.rebooting(name, func() error { _, err := r.Cluster.Break(ctx, a, name); return err })
+	case fault.SystemRollback:
+		reboot, err := r.Cluster.Break(ctx, a, name)
+		if reboot == nil {
+			return nil, err
+		}
+		return func() error { return r.rebooting(name, reboot) }, err
 	case fault.Flip, fault.Forget, fault.Misplace, fault.Corrupt:
 		r.repair.note(name)
 	}
 	return r.Cluster.Break(ctx, a, name)
+}
+
+// rebooting calls reboot, and then restarts the user's program if it lives on that host.
+func (r *rig) rebooting(host string, reboot func() error) error {
+	down, up := r.workloadOn(host).outage()
+	defer up()
+	defer down()
+	return reboot()
 }
 
 // workloadOn returns the user's program if it lives on a host, and otherwise nil.

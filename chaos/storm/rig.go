@@ -52,7 +52,7 @@ func startRig(ctx context.Context, cfg cluster.Config) (*rig, error) {
 	if err != nil {
 		return nil, err
 	}
-	damagesLog := slices.ContainsFunc(cfg.Faults.Rules, func(r fault.Rule) bool { return r.Do == fault.DamageLog })
+	damagesLog := slices.ContainsFunc(cfg.Faults.Rules, func(r fault.Rule) bool { return r.Do == fault.DamageLog || r.Do == fault.SystemRollback })
 	r := &rig{Cluster: c, metasMayFail: cfg.BreaksSystemDisks() || damagesLog}
 	if err := r.dialMeta(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
