@@ -267,3 +267,21 @@ func TestHostAddedToRunningClusterHasFaultsOfNetworkClockAndSystemDisk(t *testin
 		}
 	})
 }
+
+func TestNeedsOfFaultsAreCheckedBeforeTheRun(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	for line, says := range map[string]string{
+		"damage-log host":        "only to metadata nodes",
+		"damage-log meta":        "at least 3 metadata nodes",
+		"fail-writeback host 1s": "a failed writeback needs the program",
+		"clone host 1s":          "need the program",
+	} {
+		script, err := fault.Parse("at 1s " + line)
+		if err == nil {
+			err = Config{Metas: 1, Faults: script}.Check()
+		}
+		if err == nil || !strings.Contains(err.Error(), says) {
+			t.Errorf("%s: %v", line, err)
+		}
+	}
+}
