@@ -91,6 +91,7 @@ type round struct {
 	failedExports     []string // those whose requests a sick disk was allowed to fail
 	image             *daemon  // the host of which an image was saved
 	returnToImage     func() error
+	systemImages      []func() error // each returns a machine to the snapshot of its system disk
 	saved             *metaBackup
 	repositoryHosts   []string // of the registered repository; nil if that is not certain
 	repositoryDamaged bool     // the registered repository has had damaged backups

@@ -5,14 +5,11 @@ package lifecycle
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"syscall"
 
-	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -90,8 +87,6 @@ func (r *round) prepareEpisode(ctx context.Context) error {
 	return r.discard(ctx, r.incompleteVolumes()...)
 }
 
-func (d *daemon) systemSnapshot() string { return d.stateDir() + ".snapshot" }
-
 func saveSystemDisks(ctx context.Context, r *round, _ []string) error {
 	if err := r.prepareEpisode(ctx); err != nil {
 		return err
@@ -102,10 +97,13 @@ func saveSystemDisks(ctx context.Context, r *round, _ []string) error {
 			return err
 		}
 	}
+	r.systemImages = nil
 	for _, d := range r.daemons() {
-		if err := errors.Join(os.RemoveAll(d.systemSnapshot()), machines.CopyTree(ctx, d.stateDir(), d.systemSnapshot())); err != nil {
+		restore, err := r.rig.SaveSystemDisk(ctx, d.name)
+		if err != nil {
 			return err
 		}
+		r.systemImages = append(r.systemImages, restore)
 	}
 	return nil
 }
@@ -139,7 +137,7 @@ func (r *round) recordAll(ctx context.Context) error {
 
 // revertSystemDisks requires that the cluster notices by itself, and that `volume trust` brings back what the model has.
 func revertSystemDisks(ctx context.Context, r *round, _ []string) error {
-	if _, err := os.Stat(r.metas[0].systemSnapshot()); err != nil {
+	if r.systemImages == nil {
 		return errSkipped
 	}
 	if err := inOrder(ctx, r.prepareEpisode, r.recordAll); err != nil {
@@ -149,11 +147,12 @@ func revertSystemDisks(ctx context.Context, r *round, _ []string) error {
 	stop(syscall.SIGKILL, r.daemons()...)
 	r.powerOff(false, r.hosts...)
 	r.machinesChanged()
-	for _, d := range r.daemons() {
-		if err := errors.Join(os.RemoveAll(d.stateDir()), os.Rename(d.systemSnapshot(), d.stateDir())); err != nil {
+	for _, restore := range r.systemImages {
+		if err := restore(); err != nil {
 			return err
 		}
 	}
+	r.systemImages = nil
 	if err := r.start(r.daemons()...); err != nil {
 		return err
 	}
