@@ -23,6 +23,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -52,7 +53,8 @@ type driver struct {
 	cfg Config
 	s   *admin.Session
 
-	running sync.Map // the node's operations: volume id to *operation
+	running sync.Map   // the node's operations: volume id to *operation
+	faults  *retry.Set // see events.go
 
 	limits cloneLimits
 	dirty  chan struct{} // asks for a sweep
@@ -63,7 +65,7 @@ type driver struct {
 }
 
 func newDriver(cfg Config) *driver {
-	return &driver{cfg: cfg, s: cfg.Cluster, limits: defaultCloneLimits, dirty: make(chan struct{}, 1), busy: map[string]bool{}}
+	return &driver{cfg: cfg, s: cfg.Cluster, faults: retry.NewSet(cfg.Log), limits: defaultCloneLimits, dirty: make(chan struct{}, 1), busy: map[string]bool{}}
 }
 
 // Run serves until ctx ends.
@@ -90,7 +92,9 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 		var sweeper sync.WaitGroup
 		sweeper.Go(func() { d.keepSweeping(sweeping) })
 		if cfg.DeleteLostPods {
-			sweeper.Go(func() { (&lostPods{api: serviceAccountDir, log: cfg.Log, every: time.Second}).run(sweeping) })
+			sweeper.Go(func() {
+				(&lostPods{api: serviceAccountDir, log: cfg.Log, faults: d.faults, every: time.Second}).run(sweeping)
+			})
 		}
 		defer sweeper.Wait()
 		defer stop()
@@ -99,6 +103,7 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 		csi.RegisterNodeServer(srv, d)
 		go d.releaseUnwanted(ctx)
 	}
+	go d.reportFaults(ctx)
 	defer context.AfterFunc(ctx, srv.Stop)()
 	ready()
 	if err := srv.Serve(l); !errors.Is(err, grpc.ErrServerStopped) { // stopped before it began to serve

@@ -9,7 +9,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/exec"
 	"strings"
@@ -95,7 +94,7 @@ func (d *driver) prepare(ctx context.Context, op *operation, v *pb.Device, want 
 		return op.format(volume, kind)
 	})
 	if err == nil && existed && kind == "ext4" && !readOnly { // XFS recovers itself when it is mounted
-		err = op.fsck(v.Path, d.cfg.Log)
+		err = d.fsck(op, v.Path)
 	}
 	return kind, err
 }
@@ -128,7 +127,7 @@ func (op *operation) format(volume disk, kind string) error {
 
 // fsck repairs an ext4 that was not cleanly unmounted. Exit statuses 1 to 3 mean that the repair
 // succeeded, and 4 that it needs a person.
-func (op *operation) fsck(device string, log *slog.Logger) error {
+func (d *driver) fsck(op *operation, device string) error {
 	op.begin("being checked")
 	err := run(op.lock, "e2fsck", "-p", device)
 	var exit *exec.ExitError
@@ -136,7 +135,8 @@ func (op *operation) fsck(device string, log *slog.Logger) error {
 	case !errors.As(err, &exit):
 		return err
 	case exit.ExitCode() > 0 && exit.ExitCode() < 4:
-		log.Warn("e2fsck has repaired the file system", "volume", op.volume, "output", err)
+		d.cfg.Log.Warn("e2fsck has repaired the file system", "volume", op.volume, "output", err)
+		d.faults.Remember(about(noteRepaired, op.volume), err)
 		return nil
 	case exit.ExitCode() == 4:
 		return errDamaged("ext4", err)

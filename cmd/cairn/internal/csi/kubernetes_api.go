@@ -56,7 +56,7 @@ func (account kubernetesAPI) open(ctx context.Context, method, path string, body
 	}
 	kind := status.Unavailable
 	switch rep.StatusCode {
-	case http.StatusOK, http.StatusAccepted:
+	case http.StatusOK, http.StatusCreated, http.StatusAccepted:
 		return rep.Body, nil
 	case http.StatusForbidden:
 		return nil, errors.Join(fmt.Errorf("%w: allow its service account to %s %s", errNoAccess, method, req.URL.Path), rep.Body.Close())

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -33,9 +34,10 @@ const (
 
 // lostPods deletes the pods that hold the driver's volumes on nodes that are out of service.
 type lostPods struct {
-	api   kubernetesAPI
-	log   *slog.Logger
-	every time.Duration // between two looks at such a node's pods
+	api    kubernetesAPI
+	log    *slog.Logger
+	faults *retry.Set
+	every  time.Duration // between two looks at such a node's pods
 
 	clearing sync.Map // the names of the nodes that a goroutine is clearing
 	wg       sync.WaitGroup
@@ -62,6 +64,7 @@ func (l *lostPods) run(ctx context.Context) {
 	for pause := l.every; ctx.Err() == nil; pause = l.every {
 		if err := l.watch(ctx); err != nil && ctx.Err() == nil {
 			l.log.Warn("cannot watch the nodes, so the failover of a pod may take 20 seconds longer", "err", err)
+			l.faults.Note(retry.Work{Kind: noteWatch}, err)
 			pause = nodeWatchPause
 		}
 		_ = linux.Sleep(ctx, pause) // the loop ends with ctx
@@ -77,6 +80,7 @@ func (l *lostPods) watch(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, changes.Close()) }()
+	l.faults.Note(retry.Work{Kind: noteWatch}, nil)
 	for decoder := json.NewDecoder(changes); ; {
 		var change struct{ Object json.RawMessage }
 		if err := decoder.Decode(&change); errors.Is(err, io.EOF) {
@@ -102,6 +106,7 @@ func (l *lostPods) clear(ctx context.Context, node string) {
 		lost, err := l.deletePods(ctx, node)
 		if err != nil && ctx.Err() == nil {
 			l.log.Warn("cannot delete the pods of a node that is out of service", "node", node, "err", err)
+			l.faults.Remember(retry.Work{Kind: noteLostPods, Name: node}, err)
 		}
 		if err != nil || !lost || linux.Sleep(ctx, l.every) != nil {
 			return

@@ -272,5 +272,8 @@ func (d *driver) expand(ctx context.Context, op *operation, h handle, r *csi.Nod
 	case at.raw:
 		return nil
 	}
-	return op.grow(v.Path)
+	if err = op.grow(v.Path); err == nil {
+		d.faults.Remember(about(noteNotGrown, h.volume), nil)
+	}
+	return err
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -27,15 +28,21 @@ func (d *driver) withDeviceService(ctx context.Context, f func(*device.Client) e
 	return errors.Join(f(c), c.Close())
 }
 
-// devices lists the volumes that are attached on this machine.
+// devices lists the volumes that are attached on this machine, and notes the faults of the device service.
 func (d *driver) devices(ctx context.Context) (all []*pb.Device, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callWait)
 	defer cancel()
+	var faults error
 	err = d.withDeviceService(ctx, func(c *device.Client) error {
 		rep, err := c.ListDevices(ctx, &pb.ListDevicesRequest{})
-		all = rep.GetDevices()
+		if all = rep.GetDevices(); rep.GetDetail() != "" {
+			faults = errors.New(strings.TrimSpace(rep.Detail))
+		}
 		return device.Answer(rep, err)
 	})
+	if d.faults.Note(retry.Work{Kind: noteNoService}, err); err == nil {
+		d.faults.Remember(retry.Work{Kind: noteService}, faults)
+	}
 	return all, err
 }
 
@@ -154,6 +161,7 @@ func (d *driver) releaseUnwanted(ctx context.Context) {
 		for _, volume := range volumes {
 			if _, err := d.start(ctx, volume, nil, d.releaseIfUnwanted); err != nil {
 				d.cfg.Log.Warn("cannot check whether a device is still wanted", "volume", volume, "err", err)
+				d.faults.Note(about(noteRelease, volume), err)
 			}
 		}
 	}
@@ -161,7 +169,16 @@ func (d *driver) releaseUnwanted(ctx context.Context) {
 
 // releaseIfUnwanted releases a device that is lost, was left by an unfinished call, or whose staging
 // directory kubelet has removed.
-func (d *driver) releaseIfUnwanted(ctx context.Context, op *operation) error {
+func (d *driver) releaseIfUnwanted(ctx context.Context, op *operation) (err error) {
+	defer func() {
+		fault := err
+		if status.Of(err) == status.Held { // kubelet has yet to unpublish it
+			fault = nil
+		}
+		if d.faults.Note(about(noteRelease, op.volume), fault); fault != nil {
+			d.cfg.Log.Warn("cannot check or release a device", "volume", op.volume, "err", err)
+		}
+	}()
 	v, err := d.attached(ctx, op.volume)
 	if err != nil {
 		return err
@@ -180,11 +197,8 @@ func (d *driver) releaseIfUnwanted(ctx context.Context, op *operation) error {
 	if !op.Pending && v.GetState() != device.Lost && !d.lostWhileIdle(ctx, op, v) {
 		return nil
 	}
-	switch err = d.settle(ctx, op); {
-	case err == nil && v != nil:
+	if err = d.settle(ctx, op); err == nil && v != nil {
 		d.cfg.Log.Info("released an unwanted device", "volume", op.volume, "device", v.Path)
-	case err != nil && status.Of(err) != status.Held: // Held: kubelet has yet to unpublish it
-		d.cfg.Log.Warn("cannot release an unwanted device", "volume", op.volume, "err", err)
 	}
 	return err
 }

@@ -14,6 +14,11 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
+// failFileSystem stops ext4. Like errors=remount-ro, it leaves the staging mount read-write.
+func (n *loopNode) failFileSystem() {
+	n.must(unix.Mount("", n.target, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
+}
+
 func TestNodeRemountsFailedFileSystem(t *testing.T) {
 	for _, kind := range []string{"ext4", "xfs"} {
 		t.Run(kind, func(t *testing.T) {
@@ -22,8 +27,8 @@ func TestNodeRemountsFailedFileSystem(t *testing.T) {
 			n.must(touch(n.target + "/old"))
 			if kind == "xfs" {
 				n.must(exec.Command("xfs_io", "-x", "-c", "shutdown -f", n.target).Run())
-			} else { // like errors=remount-ro, this leaves the staging mount read-write
-				n.must(unix.Mount("", n.target, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
+			} else {
+				n.failFileSystem()
 			}
 			n.refuses("stage", codes.FailedPrecondition, "delete the pod")
 			n.do("unpublish publish")
@@ -36,7 +41,7 @@ func TestNodeRemountsFailedFileSystem(t *testing.T) {
 func TestNodeRetriesRemountOfUnrecordedVolume(t *testing.T) {
 	n := newLoopNode(t, "ext4")
 	n.do("stage publish")
-	n.must(unix.Mount("", n.target, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
+	n.failFileSystem()
 	n.do("unpublish")
 	n.must(os.RemoveAll(n.d.recordDir()))
 	programs := t.TempDir()

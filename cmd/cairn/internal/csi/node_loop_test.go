@@ -45,6 +45,7 @@ type loopNode struct {
 	lost     bool
 	fenced   bool // it is lost once the cluster is asked
 	attaches int
+	detail   string // the faults of the service
 }
 
 func (n *loopNode) view() *pb.Device {
@@ -61,7 +62,7 @@ func (n *loopNode) ListDevices(context.Context, *pb.ListDevicesRequest) (*pb.Lis
 	if n.path == "" {
 		return &pb.ListDevicesReply{}, nil
 	}
-	return &pb.ListDevicesReply{Devices: []*pb.Device{n.view()}}, nil
+	return &pb.ListDevicesReply{Devices: []*pb.Device{n.view()}, Detail: n.detail}, nil
 }
 
 func (n *loopNode) AttachDevice(_ context.Context, r *pb.AttachDeviceRequest) (*pb.DeviceReply, error) {
@@ -137,7 +138,7 @@ func newLoopNode(t *testing.T, kind string) *loopNode {
 	n := &loopNode{t: t, file: filepath.Join(dir, "volume"), staging: filepath.Join(dir, "staging"), target: filepath.Join(dir, "target")}
 	n.must(err)
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
-	n.d = &driver{cfg: Config{Device: dir, Log: log}, busy: map[string]bool{}}
+	n.d = newDriver(Config{Device: dir, Log: log})
 	n.use(kind)
 	n.must(errors.Join(touch(n.file), os.Truncate(n.file, 320<<20)))
 	control, err := net.Listen("unix", device.ControlSocket(dir))

@@ -123,7 +123,8 @@ func (d *driver) stage(ctx context.Context, op *operation, s staging, v *pb.Devi
 		}
 	}
 	if !s.raw && !s.options.readOnly() { // the volume may be larger than the snapshot that it was made from
-		if err := op.grow(v.Path); err != nil {
+		err := op.grow(v.Path)
+		if d.faults.Remember(about(noteNotGrown, s.volume), err); err != nil {
 			d.cfg.Log.Error("the file system is mounted, but may be smaller than its volume", "volume", s.volume, "err", err)
 		}
 	}
@@ -143,6 +144,7 @@ func (d *driver) unmountFailed(s staging, v *pb.Device) error {
 		}
 	}
 	d.cfg.Log.Warn("mounting a file system again that has stopped after an error; the node's kernel log has the reason", "volume", s.volume)
+	d.faults.Remember(about(noteRemounted, s.volume), errors.New("it had stopped after an error; the node's kernel log has the reason"))
 	return unmount(s.path)
 }
 
@@ -166,6 +168,7 @@ func (d *driver) setUp(ctx context.Context, op *operation, s staging, old *pb.De
 		return v, d.withDisk(ctx, v, func(volume disk) error {
 			if _, err := volume.head(); errors.Is(err, unix.EIO) { // the pod may be here to repair this
 				d.cfg.Log.Warn("the first block of a raw volume is unreadable", "volume", s.volume, "err", err)
+				d.faults.Remember(about(noteUnreadable, s.volume), err)
 				return nil
 			}
 			return volume.abandonFormat()

@@ -18,6 +18,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -43,7 +44,8 @@ func (d *driver) sweepSoon() {
 func (d *driver) keepSweeping(ctx context.Context) {
 	for ctx.Err() == nil {
 		pass, cancel := context.WithTimeout(ctx, callWait)
-		if err := d.sweep(pass, time.Now().Add(-leftoverAge)); err != nil && ctx.Err() == nil {
+		err := d.sweep(pass, time.Now().Add(-leftoverAge))
+		if d.faults.Note(retry.Work{Kind: noteSweep}, err); err != nil && ctx.Err() == nil {
 			d.cfg.Log.Warn("cannot clean up; will retry", "why", status.Plain(err))
 		}
 		cancel()

@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
 	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -62,6 +63,7 @@ func (d *driver) segments(ctx context.Context, account string) (map[string]strin
 	} else if err != nil {
 		return nil, err
 	}
+	d.faults.Remember(retry.Work{Kind: noteTopology}, err)
 	segments := map[string]string{}
 	err = d.withDeviceService(ctx, func(c *device.Client) error {
 		rep, err := c.ListDevices(ctx, &pb.ListDevicesRequest{})

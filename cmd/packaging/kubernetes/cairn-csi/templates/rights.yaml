@@ -69,7 +69,7 @@ metadata:
 subjects: [{kind: ServiceAccount, name: cairn-csi-controller, namespace: {{ .Release.Namespace }}}]
 roleRef: {kind: Role, name: cairn-csi-controller, apiGroup: rbac.authorization.k8s.io}
 ---
-# The node driver reads its Node's labels, for the topology.
+# The node driver reads its Node's labels, for the topology, and reports faults as events.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -82,6 +82,7 @@ metadata:
   name: cairn-csi-node
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
