@@ -3,7 +3,9 @@
 package retry
 
 import (
+	"fmt"
 	"maps"
+	"strings"
 	"time"
 )
 
@@ -48,6 +50,15 @@ func (s *Set) note(w Work, err error, after, until time.Duration) {
 	}
 	n.Err, n.until = err, now.Add(until)
 	s.notes[w] = n
+}
+
+// Lines returns a line for each of Failures. It suits kinds that are phrases, in which $name stands for the name.
+func (s *Set) Lines() string {
+	var b strings.Builder
+	for _, f := range s.Failures() {
+		fmt.Fprintf(&b, "%s: %s\n", strings.ReplaceAll(f.Kind, "$name", f.Name), strings.ReplaceAll(f.Err.Error(), "\n", "; "))
+	}
+	return b.String()
 }
 
 // noted returns the notes to list. The caller must hold s.mu.

@@ -34,6 +34,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -49,6 +50,7 @@ type Config struct {
 	DeadTimeout time.Duration // how long requests wait when no connection is left (default 10 min)
 	RecordDir   string        // where Attach leaves the device's binding for Keep (default /run/cairn)
 	Log         *slog.Logger  // nil disables logging
+	Faults      *retry.Set    // lists what Keep works around; optional
 }
 
 const (

@@ -5,11 +5,13 @@ package kernel
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"time"
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/nbd/client"
 )
 
@@ -37,6 +39,9 @@ func Keep(ctx context.Context, cfg Config) error {
 	if heard := <-ended; !errors.Is(heard, os.ErrClosed) {
 		err = errors.Join(err, heard)
 	}
+	for _, kind := range []string{noteDead, noteAway, noteRecord} {
+		k.note(kind, nil)
+	}
 	return err
 }
 
@@ -49,6 +54,18 @@ type keeper struct {
 	away    bool // the server was unreachable at the last check
 }
 
+// The kinds of faults. $name stands for the device.
+const (
+	noteDead   = "$name lost a connection in the last day"
+	noteAway   = "$name cannot reach its server, and its requests may be waiting"
+	noteRecord = "the record of $name is out of date"
+)
+
+// note lists a fault for a day. A nil error removes it.
+func (k *keeper) note(kind string, err error) {
+	k.cfg.Faults.Remember(retry.Work{Kind: kind, Name: path(k.cfg.Index)}, err)
+}
+
 // listen forwards the kernel's notifications until the subscription is closed.
 func (k *keeper) listen(ev *events, news chan<- struct{}) error {
 	for {
@@ -56,7 +73,9 @@ func (k *keeper) listen(ev *events, news chan<- struct{}) error {
 		if err != nil {
 			return err
 		}
-		if index != k.cfg.Index && index != -1 {
+		if index == k.cfg.Index {
+			k.note(noteDead, fmt.Errorf("it broke or timed out at %s", time.Now().Format(time.RFC3339)))
+		} else if index != -1 {
 			continue
 		}
 		select {
@@ -69,15 +88,15 @@ func (k *keeper) listen(ev *events, news chan<- struct{}) error {
 func (k *keeper) run(ctx context.Context, news <-chan struct{}) error {
 	t := time.NewTicker(followEvery)
 	defer t.Stop()
-	retry := time.NewTimer(0)
-	defer retry.Stop()
+	again := time.NewTimer(0)
+	defer again.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-news:
 			k.suspect = true
-		case <-retry.C:
+		case <-again.C:
 		case <-t.C:
 		}
 		up, err := connections(k.f)
@@ -88,7 +107,8 @@ func (k *keeper) run(ctx context.Context, news <-chan struct{}) error {
 			k.cfg.Log.Info("device detached", "device", path(k.cfg.Index))
 			return nil
 		}
-		switch err := k.refresh(ctx); {
+		err = k.refresh(ctx)
+		switch k.note(noteAway, err); {
 		case err == nil:
 			if k.away {
 				k.cfg.Log.Info("server is back", "device", path(k.cfg.Index))
@@ -101,7 +121,7 @@ func (k *keeper) run(ctx context.Context, news <-chan struct{}) error {
 				k.cfg.Log.Warn("server is unreachable: requests are waiting", "device", path(k.cfg.Index), "for", k.cfg.DeadTimeout, "err", err)
 			}
 			k.away, k.suspect = true, true
-			retry.Reset(reconnectEvery)
+			again.Reset(reconnectEvery)
 		}
 	}
 }
@@ -121,7 +141,8 @@ func (k *keeper) refresh(ctx context.Context) error {
 		return err
 	}
 	if x.Binding.Known() && x.Binding != k.record.Binding {
-		if err := k.record.bind(k.cfg, x.Binding); err != nil { // the device is in use, and this process knows its binding
+		err := k.record.bind(k.cfg, x.Binding)
+		if k.note(noteRecord, err); err != nil { // the device is in use, and this process knows its binding
 			k.cfg.Log.Warn("cannot update a device's record", "err", err)
 		}
 	}

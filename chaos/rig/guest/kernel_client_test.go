@@ -94,6 +94,7 @@ func TestLongKernelClient(t *testing.T) {
 	if out := r.sh("dmesg | grep -iE 'i/o error|blk_update|ext4-fs (error|warning)|xfs.*(error|corrupt|shutdown)|hung task' || true"); out != "" {
 		t.Errorf("the guest saw: %s", out)
 	}
+	r.reportsFaults(uri)
 	r.sh("cairn device detach /dev/nbd0")
 	if out := r.sh("cairn device ls -o json"); out != "[]" {
 		t.Errorf("after detaching: %s", out)
@@ -102,6 +103,20 @@ func TestLongKernelClient(t *testing.T) {
 	if out := r.sh("cat /run/cairn/nbd0.log"); !strings.Contains(out, "connections offered") || !strings.Contains(out, "device has grown") {
 		t.Errorf("the keeper's log: %s", out)
 	}
+}
+
+// reportsFaults checks the warnings of `cairn device ls`, for a device whose gateway has been killed.
+func (r *kernelRig) reportsFaults(uri string) {
+	const warns = "cairn device ls 2>&1 | grep -q "
+	r.sh(warns + "'warning: /dev/nbd0 lost a connection'")
+	r.sh("ip link set eth0 down")
+	r.await("a warning about the server", warns+"'cannot reach its server'")
+	r.sh("ip link set eth0 up")
+	r.await("the end of that warning", "! "+warns+"'cannot reach its server'")
+	r.sh("kill -9 $(pidof cairn)")
+	r.await("a warning about the keeper", warns+"'no longer reconnected'")
+	r.sh("cairn device attach " + uri)
+	r.await("the end of that warning", "! "+warns+"'no longer reconnected'")
 }
 
 // files takes one file system through load, gateway kills, growth and a check.

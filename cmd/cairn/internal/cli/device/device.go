@@ -158,7 +158,8 @@ func deviceKeep() *cobra.Command {
 		Use:   "keep INDEX URI",
 		Short: "Keep a block device connected and resized (started automatically)",
 		Long: `Keep a block device connected, and resize it when the volume grows, until it is detached. Attaching
-starts one such process for each device. You can kill and restart it at any time.`,
+starts one such process for each device. You can kill and restart it at any time. "cairn device ls"
+reports the faults that it works around.`,
 		Example: "  cairn device keep 0 nbd://10.0.0.1/db",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -167,7 +168,7 @@ starts one such process for each device. You can kill and restart it at any time
 				return err
 			}
 			kc.Index, kc.URI, kc.Log = i, args[1], command.Log("text")
-			return kernel.Keep(cmd.Context(), kc)
+			return kernel.KeepAndReport(cmd.Context(), kc)
 		},
 	}
 	command.DeviceFlags(cmd, &kc)

@@ -109,7 +109,7 @@ func (d *deviceService) absent(name string) bool {
 	return !device.MayBeAttached(d.folder, name)
 }
 
-// list merges the service's volumes with the kernel's NBD devices, and prints the service's faults.
+// list merges the service's volumes with the kernel's NBD devices, and prints the faults of both.
 func (d *deviceService) list(ctx context.Context) (out []deviceView, err error) {
 	seen := map[string]bool{}
 	if c, err := device.Dial(ctx, d.folder); err == nil { // otherwise no service runs, so it has no volumes
@@ -123,17 +123,22 @@ func (d *deviceService) list(ctx context.Context) (out []deviceView, err error) 
 				command.Say("warning: volume %s is %s: %s", v.Volume, v.State, v.Why)
 			}
 		}
-		for fault := range strings.Lines(rep.Detail) {
-			command.Say("warning: %s", strings.TrimSpace(fault))
-		}
+		sayFaults(rep.Detail)
 	}
 	devices, err := kernel.Devices()
 	for _, v := range devices {
 		if !seen[v.Path] {
 			out = append(out, deviceView{Path: v.Path, URI: v.URI, SizeBytes: v.SizeBytes})
+			sayFaults(kernel.Faults(v))
 		}
 	}
 	return out, err
+}
+
+func sayFaults(lines string) {
+	for fault := range strings.Lines(lines) {
+		command.Say("warning: %s", strings.TrimSpace(fault))
+	}
 }
 
 func deviceServe(d *deviceService) *cobra.Command {

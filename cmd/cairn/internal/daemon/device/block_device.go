@@ -47,7 +47,7 @@ func (s *Service) block(ctx context.Context, a *attachment) error {
 
 func (s *Service) kernelConfig(a *attachment, index int) kernel.Config {
 	// In a container, the service's directory is the only one that the next process sees too.
-	kc := kernel.Config{URI: nbd.UnixURI(a.g.volume, NBDSocket(s.cfg.Dir)), Index: index, RecordDir: s.cfg.Dir, Log: s.cfg.Log}
+	kc := kernel.Config{URI: nbd.UnixURI(a.g.volume, NBDSocket(s.cfg.Dir)), Index: index, RecordDir: s.cfg.Dir, Log: s.cfg.Log, Faults: s.retries}
 	if s.cfg.Node != "" {
 		kc.DeadTimeout = nodeDeadTimeout
 	}

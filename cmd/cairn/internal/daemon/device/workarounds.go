@@ -37,9 +37,7 @@ func (s *Service) forgetFaults(volume string) {
 // faults returns a line for each fault.
 func (s *Service) faults() string {
 	var b strings.Builder
-	for _, f := range s.retries.Failures() {
-		fmt.Fprintf(&b, "%s: %s\n", strings.ReplaceAll(f.Kind, "$name", f.Name), strings.ReplaceAll(f.Err.Error(), "\n", "; "))
-	}
+	b.WriteString(s.retries.Lines())
 	for _, t := range s.audit.Troubles() {
 		fmt.Fprintf(&b, "the audit log needs attention: %s: %s\n", t.Problem, t.Advice)
 	}
