@@ -32,7 +32,7 @@ var fuzzed = map[string]string{
 	"chunk/backup FuzzRecord":         "repository records and recovery phrases",
 	"chunk/cipher FuzzHeader":         "headers of encrypted volumes",
 	"chunk/disk FuzzParseRules":       "disk fault injection rules",
-	"chunk/image FuzzHeaders":         "signatures, headers and descriptions of images, and the blocks of xz files",
+	"chunk/image FuzzHeaders":         "signatures, headers and descriptions of images, and the blocks of xz and bzip2 files",
 	"chunk/image FuzzTar":             "tar archives and their sparse maps",
 	"chunk/mount FuzzRecord":          "the record file of a store",
 	"chunk/store FuzzBatch":           "batches of the log and their records",

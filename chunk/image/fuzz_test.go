@@ -8,10 +8,13 @@ import (
 	"testing"
 
 	"github.com/ulikunitz/xz"
+
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // No header makes a parser panic or give an error without a bound, and a valid xz file passes the count of its blocks.
 func FuzzHeaders(f *testing.F) {
+	f.Add([]byte(smallBzip2 + smallBzip2 + parallelZeros))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		o, size := newOpener(Source{Path: "d", Daemon: true}), int64(len(b))
 		for _, form := range recognise(b[:min(size, headBytes)], b[max(0, size-tailBytes):], size) {
@@ -25,6 +28,9 @@ func FuzzHeaders(f *testing.F) {
 		}
 		if err := o.countXZBlocks(bufio.NewReader(bytes.NewReader(b))); err == nil && size%4 != 0 {
 			t.Errorf("%d bytes pass as an xz file, whose size is a multiple of 4", size)
+		}
+		if err := o.forecastBzip2(bytes.NewReader(b), bufio.NewReader(bytes.NewReader(b))); err != nil && status.Of(err) != status.Invalid {
+			t.Errorf("the forecast of bzip2 fails: %v", err)
 		}
 		var out bytes.Buffer
 		w, err := xz.WriterConfig{DictCap: 4096, BlockSize: size/3 + 1}.NewWriter(&out)

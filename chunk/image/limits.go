@@ -25,7 +25,7 @@ const (
 	daemonWindowMax = 128 << 20 // enough for every compression level of both
 
 	// All levels together may yield expansionBase bytes, and expansionRatio for each byte of the source.
-	// One level of gzip, xz or zstd stays below that ratio even for zeros. The holes of a sparse
+	// One level of gzip, xz or zstd stays below that ratio even for zeros; for bzip2 see bzip2.go. The holes of a sparse
 	// member or a converted image cost nothing, and do not count.
 	expansionBase  = 64 << 30
 	expansionRatio = 40_000

@@ -41,7 +41,7 @@ func (o *opener) unpack(ctx context.Context, f *os.File, form string) (*os.File,
 	case "gzip":
 		r, err = gzip.NewReader(packed)
 	case "bzip2":
-		r = bzip2.NewReader(packed)
+		r, err = bzip2.NewReader(packed), o.forecastBzip2(f, fromStart())
 	case "xz":
 		if err = o.countXZBlocks(fromStart()); err == nil {
 			r, err = xz.ReaderConfig{DictCap: o.window()}.NewReader(packed)
