@@ -1,4 +1,4 @@
-package image_test
+package image
 
 import (
 	"bytes"
@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -27,14 +26,14 @@ func TestConfidentialImageIsUnpackedOnlyBesideItself(t *testing.T) {
 	}
 	t.Setenv("TMPDIR", "/proc") // on no machine a tmpfs
 
-	img, err := image.Open(t.Context(), image.Source{Path: path, Say: t.Logf, Confidential: true})
+	img, err := Open(t.Context(), Source{Path: path, Say: t.Logf, Confidential: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := img.Close(); err != nil || filepath.Dir(img.Name()) != filepath.Dir(path) {
-		t.Errorf("it was unpacked to %s: %v", img.Name(), err)
+	if err := img.Close(); err != nil || filepath.Dir(img.file.Name()) != filepath.Dir(path) {
+		t.Errorf("it was unpacked to %s: %v", img.file.Name(), err)
 	}
-	_, err = image.Open(t.Context(), image.Source{Path: "-", In: in, Format: "raw.gz", Say: t.Logf, Confidential: true})
+	_, err = Open(t.Context(), Source{Path: "-", In: in, Format: "raw.gz", Say: t.Logf, Confidential: true})
 	if status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--plain-temp") {
 		t.Errorf("from a pipe: %v", err)
 	}

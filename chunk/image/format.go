@@ -14,7 +14,7 @@ import (
 // fileFormat describes a file's format and how to read it.
 type fileFormat struct {
 	name string // as qemu-img names it
-	// At most one of these is set. With none, qemu-img converts the file unless it is Raw.
+	// At most one of these is set. With none, qemu-nbd converts the file unless it is Raw.
 	packed  bool   // compressed or archived; see unpack.go
 	end     int64  // raw data up to this offset, followed by a footer
 	refusal string // error text if the format is unsupported; %[1]s is the image

@@ -1,7 +1,7 @@
 // Package image opens disk images in common formats and exposes the raw disk in them.
 //
-// It takes a file's format from its name or its caller, unpacks compressed files and archives, converts
-// other formats with qemu-img, and rejects images that depend on other files. It knows nothing
+// It takes a file's format from its name or its caller, unpacks compressed files and archives, reads
+// other formats through qemu-nbd, and rejects images that depend on other files. It knows nothing
 // about volumes or clusters, and writes only its own temporary files.
 //
 // # Stages of Open
@@ -13,7 +13,8 @@
 //  3. A compressed file or archive is unpacked (unpack.go), and the result goes back to stage 2.
 //  4. An image that refers to another file is rejected (external_files.go). Its author could
 //     otherwise copy any file of this machine into the volume.
-//  5. qemu-img converts the image, in a sandbox that lets it read nothing else (sandbox.go).
+//  5. qemu-img checks the image and lists its data (qemu_img.go), and qemu-nbd converts what is read
+//     (qemu_nbd.go). Their sandbox lets them read nothing else (sandbox.go).
 //
 // The converted data is taken as the disk. Its format is not detected again. limits.go bounds the
 // time and memory of every stage.
@@ -28,6 +29,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -53,7 +55,10 @@ type Source struct {
 	Say    func(format string, args ...any) // reports slow steps to the user
 	Web    bool                             // Path may be an HTTP or HTTPS URL
 	SHA256 []byte                           // expected checksum of the file as published; optional
-	Busy   func(n int64)                    // called as bytes are downloaded, unpacked or converted; optional
+	Busy   func(n int64)                    // called as bytes are downloaded or unpacked; optional
+	// NBD opens the default export on a connection, and closes the connection if that fails. An image that
+	// is not raw needs it.
+	NBD func(context.Context, net.Conn) (Export, error)
 	// TrustEnd accepts a piped image that is shorter than its contents declare; see CheckEnd.
 	TrustEnd bool
 	// KeepFree is the space in bytes that temporary files must leave on their file system; optional.
@@ -67,15 +72,17 @@ type Source struct {
 // DaemonKeepsFree is KeepFree for a daemon, whose state may be on the same file system.
 const DaemonKeepsFree = 2 << 30
 
-// Image is the raw disk of an image, in a file. It is safe for concurrent reads.
+// Image is the raw disk of an image. It is safe for concurrent reads.
 type Image struct {
-	*os.File
 	Size int64
 	// Downloaded is the SHA-256 of the file as it was downloaded, or nil for a local source.
 	Downloaded []byte
+
+	file      *os.File
+	converted *converted // nil if file is raw
 }
 
-// Open opens an image. The caller must close it.
+// Open opens an image. The caller must close it, and cannot read it after ctx has ended.
 func Open(ctx context.Context, s Source) (*Image, error) {
 	if scheme, rest, ok := strings.Cut(s.Path, "://"); ok && scheme == "file" {
 		s.Path = rest
@@ -98,6 +105,13 @@ func (o *opener) image(caller context.Context) (*Image, error) {
 	defer stop(nil)
 	o.stop = stop
 	f, err := o.open(ctx)
+	img := &Image{Downloaded: o.sum, file: f}
+	if err == nil && o.format != "" {
+		img.converted, err = o.convert(caller, f, o.format)
+	}
+	if err != nil && f != nil {
+		err = errors.Join(err, f.Close())
+	}
 	switch cause := context.Cause(ctx); {
 	case err == nil:
 	case cause != nil && caller.Err() == nil:
@@ -107,8 +121,9 @@ func (o *opener) image(caller context.Context) (*Image, error) {
 	default:
 		return nil, err
 	}
-	img := &Image{File: f, Downloaded: o.sum}
-	if img.Size, err = f.Seek(0, io.SeekEnd); err != nil { // works for block devices too
+	if img.converted != nil {
+		img.Size = int64(img.converted.Size())
+	} else if img.Size, err = f.Seek(0, io.SeekEnd); err != nil { // works for block devices too
 		return nil, errors.Join(fmt.Errorf("cannot determine the size of %s: %w", o.name, err), img.Close())
 	}
 	if o.cut > 0 {
@@ -125,13 +140,32 @@ func (o *opener) image(caller context.Context) (*Image, error) {
 	return img, nil
 }
 
+// ReadAt implements io.ReaderAt. It fails with status.Corrupt where an image is damaged.
+func (i *Image) ReadAt(p []byte, off int64) (int, error) {
+	if i.converted != nil {
+		return i.converted.ReadAt(p, off)
+	}
+	return i.file.ReadAt(p, off)
+}
+
+// Close implements io.Closer.
+func (i *Image) Close() (err error) {
+	if i.converted != nil {
+		err = i.converted.Close()
+	}
+	return errors.Join(err, i.file.Close())
+}
+
 // Data returns the offset of the first data at or after off, skipping holes. It returns Size if
 // there is no more data.
 func (i *Image) Data(off int64) int64 {
 	if off >= i.Size {
 		return i.Size
 	}
-	at, err := i.Seek(off, unix.SEEK_DATA)
+	if i.converted != nil {
+		return min(i.converted.next(off), i.Size)
+	}
+	at, err := i.file.Seek(off, unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) {
 		return i.Size
 	}
@@ -144,14 +178,14 @@ func (i *Image) Data(off int64) int64 {
 // opener holds the state of a call to Open.
 type opener struct {
 	Source
-	name  string     // the image's name in messages
-	dir   string     // directory of the temporary files, chosen on demand
-	temps []*os.File // the temporary files, including closed ones
-	cut   int64      // end of the disk, if before the end of the file
-	sum   []byte     // SHA-256 of a download
-	begun *download  // the download, if OpenStream has begun it
-	piped bool       // the source is a pipe or a socket
-	stop  context.CancelCauseFunc
+	name   string    // the image's name in messages
+	dir    string    // directory of the temporary files, chosen on demand
+	format string    // of the innermost file, if it must be converted
+	cut    int64     // end of the disk, if before the end of the file
+	sum    []byte    // SHA-256 of a download
+	begun  *download // the download, if OpenStream has begun it
+	piped  bool      // the source is a pipe or a socket
+	stop   context.CancelCauseFunc
 
 	unmarked    bool         // the source is a download whose end the server does not mark
 	sourceBytes int64        // the size of the outermost file
@@ -175,7 +209,7 @@ func (o *opener) stored(name, dir string, n int64) {
 	}
 }
 
-// open returns a file that holds the raw disk.
+// open returns a file that holds the raw disk, or an image in o.format.
 func (o *opener) open(ctx context.Context) (*os.File, error) {
 	f, err := o.openSource(ctx)
 	if err == nil {
@@ -217,10 +251,8 @@ func (o *opener) open(ctx context.Context) (*os.File, error) {
 			}
 			return f, o.probe(ctx, f)
 		default:
-			next, err = o.convert(ctx, f, form.name)
-			if err == nil {
-				return next, f.Close()
-			}
+			o.format = form.name
+			return f, nil
 		}
 		f, err = next, errors.Join(err, f.Close())
 	}
@@ -307,7 +339,7 @@ func (o *opener) temp() (*os.File, error) {
 	for _, dir := range dirs {
 		var f *os.File
 		if f, err = createUnlinked(dir); err == nil {
-			o.dir, o.temps = dir, append(o.temps, f)
+			o.dir = dir
 			return f, nil
 		}
 	}

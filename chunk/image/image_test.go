@@ -9,6 +9,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,6 +21,7 @@ import (
 	"github.com/ulikunitz/xz"
 
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -76,6 +78,8 @@ func (f *folder) run(command string) {
 	}
 }
 
+func openExport(ctx context.Context, c net.Conn) (Export, error) { return nbdclient.Open(ctx, c, "") }
+
 // open returns the raw disk of an image and checks that no temporary files remain.
 func (f *folder) open(s Source) ([]byte, error) {
 	f.t.Helper()
@@ -83,7 +87,7 @@ func (f *folder) open(s Source) ([]byte, error) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	s.Say = f.t.Logf
+	s.Say, s.NBD = f.t.Logf, openExport
 	img, err := Open(f.t.Context(), s)
 	var b []byte
 	if err == nil {
@@ -222,7 +226,7 @@ func TestOpenPartlyReadStdin(t *testing.T) {
 	}
 }
 
-// qemu-img converts a file that is redirected to standard input.
+// A file that is redirected to standard input is converted.
 func TestOpenQcow2OnStdin(t *testing.T) {
 	f := newFolder(t)
 	f.run("qemu-img convert -O qcow2 d.raw d.qcow2")
@@ -284,24 +288,21 @@ func TestOpenRejectsExternalFiles(t *testing.T) {
 	}
 }
 
-// Even if a malicious header passes the checks, qemu-img can read no file but the image.
-func TestQemuImgIsConfined(t *testing.T) {
+// Even if a malicious header passes the checks, QEMU can read no file but the image.
+func TestQemuIsConfined(t *testing.T) {
 	if _, _, errno := syscall.Syscall(444, 0, 0, 1); errno != 0 { // landlock_create_ruleset, for its version
 		testenv.Missing(t, "a kernel with Landlock")
 	}
 	f := newFolder(t)
-	f.run(`qemu-img create -q -f qcow2 -F raw -b d.raw over.qcow2`)
+	f.run(`qemu-img create -q -f qcow2 -F raw -b $PWD/d.raw over.qcow2`)
 	image, err := os.Open(f.at("over.qcow2"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := &opener{name: "over.qcow2", dir: t.TempDir()}
-	out, err := o.temp()
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = o.qemuImg(t.Context(), image, nil, "convert", "-O", "raw", image.Name(), out.Name())
-	if err = errors.Join(err, image.Close(), out.Close()); err == nil || !strings.Contains(err.Error(), "Permission denied") {
+	o := newOpener(Source{Path: "over.qcow2", NBD: openExport})
+	_, served := o.serve(t.Context(), image, "qcow2")
+	_, mapped := o.mapData(t.Context(), image, "qcow2")
+	if err := errors.Join(served, mapped, image.Close()); err == nil || strings.Count(err.Error(), "Permission denied") != 2 {
 		t.Fatalf("it reads a backing file: %v", err)
 	}
 	if f.run("qemu-img convert -O raw over.qcow2 again.raw"); !bytes.Equal(f.read("again.raw"), disk) {

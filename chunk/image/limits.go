@@ -38,12 +38,12 @@ func expansionMax(sourceBytes int64) int64 {
 	return expansionBase + expansionRatio*min(sourceBytes, nestedMax*sizeMax/expansionRatio)
 }
 
-// qemuImgLimits returns the limits of one run of qemu-img on a file.
-func qemuImgLimits(fileBytes int64) processLimits {
+// qemuLimits returns the limits of one run of qemu-img or qemu-nbd on a file.
+func qemuLimits(fileBytes int64) processLimits {
 	return processLimits{memoryBytes: 2 << 30, cpuSeconds: 60 + uint64(fileBytes)>>20}
 }
 
-// expand counts bytes that have been unpacked or converted.
+// expand counts bytes that are unpacked or converted.
 func (o *opener) expand(n int64) error {
 	if o.expansion.Add(-n) < 0 {
 		return o.errExpansion()

@@ -42,7 +42,7 @@ func TestOpenUnderACap(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	img, err := Open(t.Context(), Source{Path: flag.Arg(1), Say: t.Logf, Daemon: daemon})
+	img, err := Open(t.Context(), Source{Path: flag.Arg(1), Say: t.Logf, Daemon: daemon, NBD: openExport})
 	if err == nil {
 		err = img.Close()
 	}

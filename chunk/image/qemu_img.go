@@ -1,4 +1,4 @@
-// This file checks and converts images with qemu-img.
+// This file checks and maps images with qemu-img.
 
 package image
 
@@ -11,13 +11,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
-	"syscall"
+	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/internal/lazy"
-	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -28,87 +27,48 @@ const (
 	checkCannot = 63 // the format does not support checks
 )
 
-// convert runs qemu-img to write an image's raw disk to a temporary file. Its built-in NBD client
-// is not used, because it would write zeros for the image's holes.
-func (o *opener) convert(ctx context.Context, f *os.File, format string) (*os.File, error) {
-	if err := selfContained(f, format, o.name); err != nil {
-		return nil, err
-	}
-	if err := o.checkIntact(ctx, f, format); err != nil {
-		return nil, err
-	}
-	if info, err := o.info(ctx, f, "-f", format); err != nil {
-		return nil, err
-	} else if info.Size > sizeMax {
-		return nil, o.errTooLarge()
-	}
-	raw, err := o.temp()
+// mapData returns the pieces of an image's disk that have data, and counts them against the limit of
+// expansion. It also rejects a truncated image, whose missing part QEMU would read as zeros.
+func (o *opener) mapData(ctx context.Context, f *os.File, format string) (data []extent, _ error) {
+	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil {
 		return nil, err
 	}
-	o.Say("converting %s from %s", o.name, format)
-	converting, converted := context.WithCancel(ctx)
-	defer converted()
-	go o.reportGrowth(converting, raw)
-	if err := o.qemuImg(ctx, f, nil, "convert", "-f", format, "-O", "raw", f.Name(), raw.Name()); err != nil {
-		return nil, errors.Join(err, raw.Close())
-	}
-	return raw, nil
-}
-
-// reportGrowth passes on to Busy how much another program writes to f, until ctx ends.
-func (o *opener) reportGrowth(ctx context.Context, f *os.File) {
-	for seen := int64(0); linux.Sleep(ctx, 200*time.Millisecond) == nil; {
-		if st, err := f.Stat(); err == nil {
-			now := max(seen, st.Sys().(*syscall.Stat_t).Blocks*512)
-			o.stored(o.name, o.dir, now-seen)
-			if err := o.expand(now - seen); err != nil {
-				o.stop(err)
-			}
-			seen = now
+	checked := format == "qcow2" || format == "vmdk" || format == "qed" || format == "dmg" // `qemu-img check` detects truncation
+	var end int64                                                                          // of data
+	add := func(p mapEntry) error {
+		if !checked && p.Offset > 0 && p.Offset+p.Length > size {
+			return o.damaged(fmt.Errorf("it has %d bytes, but refers to data up to byte %d", size, p.Offset+p.Length))
 		}
+		if p.Zero {
+			return nil
+		}
+		from, to := p.Start/copier.Piece*copier.Piece, (p.Start+p.Length+copier.Piece-1)/copier.Piece*copier.Piece
+		if len(data) == 0 || from > end {
+			data, end = append(data, extent{offset: from}), from
+		}
+		added := to - end
+		data[len(data)-1].length, end = data[len(data)-1].length+added, to
+		return o.expand(added)
 	}
-}
-
-// checkIntact rejects a damaged image. qemu-img would silently convert the missing part of a
-// truncated image to zeros.
-func (o *opener) checkIntact(ctx context.Context, f *os.File, format string) error {
-	if err := o.qemuImg(ctx, f, nil, "check", "-q", "-f", format, f.Name()); err != nil {
-		return err
-	}
-	if format == "qcow2" || format == "vmdk" || format == "qed" || format == "dmg" { // the check detects truncation
-		return nil
-	}
-	st, err := f.Stat()
-	if err != nil || !st.Mode().IsRegular() {
-		return err
-	}
-	end := int64(0)
 	err = o.qemuImg(ctx, f, func(parts *json.Decoder) error { // one at a time, because there can be millions
 		_, err := parts.Token()
 		for err == nil && parts.More() {
-			var p struct{ Offset, Length int64 }
-			if err = parts.Decode(&p); p.Offset > 0 {
-				end = max(end, p.Offset+p.Length)
+			var p mapEntry
+			if err = parts.Decode(&p); err == nil {
+				err = add(p)
 			}
 		}
 		return err
-	}, "map", "--output=json", "-f", format, f.Name())
-	if err == nil && end > st.Size() {
-		return o.damaged(fmt.Errorf("it has %d bytes, but refers to data up to byte %d", st.Size(), end))
-	}
-	return err
+	}, "map", "--output=json", "-f", format)
+	return data, err
 }
 
-// imageInfo is part of the output of `qemu-img info`.
-type imageInfo struct {
-	Format string `json:"format"`
-	Size   uint64 `json:"virtual-size"`
-}
-
-func (o *opener) info(ctx context.Context, f *os.File, flags ...string) (info imageInfo, err error) {
-	err = o.qemuImg(ctx, f, func(out *json.Decoder) error { return out.Decode(&info) }, append([]string{"info", "--output=json", f.Name()}, flags...)...)
-	return info, err
+// mapEntry is part of the output of `qemu-img map`.
+type mapEntry struct {
+	Start, Length int64 // on the disk
+	Offset        int64 // in the file, unless it is 0
+	Zero          bool
 }
 
 // probe uses qemu-img, if it is installed, to confirm that an image is raw and that no other
@@ -117,12 +77,12 @@ func (o *opener) probe(ctx context.Context, f *os.File) error {
 	if _, err := exec.LookPath("qemu-img"); err != nil || f.Name() == os.Stdin.Name() {
 		return nil
 	}
-	var flags []string
+	args := []string{"info", "--output=json"}
 	if named, _ := o.named.outer(); named == Raw {
-		flags = []string{"-f", Raw}
+		args = append(args, "-f", Raw)
 	}
-	info, err := o.info(ctx, f, flags...)
-	if err != nil {
+	var info struct{ Format string }
+	if err := o.qemuImg(ctx, f, func(out *json.Decoder) error { return out.Decode(&info) }, args...); err != nil {
 		return err
 	}
 	if info.Format != Raw {
@@ -132,81 +92,99 @@ func (o *opener) probe(ctx context.Context, f *os.File) error {
 	return nil
 }
 
-// qemuImg runs qemu-img in a sandbox in which it can read only the image and write only temporary
-// files. parse, unless it is nil, reads its output.
-func (o *opener) qemuImg(ctx context.Context, f *os.File, parse func(*json.Decoder) error, args ...string) error {
+// qemuProcess is a program of QEMU in a sandbox, in which it can read only one image and write nothing.
+type qemuProcess struct {
+	*exec.Cmd
+	name, command string // such as "qemu-img" and "check"
+	readable      []string
+	limits        processLimits
+	stderr        firstBytes
+	ended         sync.Once
+}
+
+// qemu prepares a program whose last argument is the image f.
+func (o *opener) qemu(ctx context.Context, f *os.File, name string, args ...string) (*qemuProcess, error) {
 	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return nil, err
+	}
+	// A temporary file has no name, and another file's name may have come to mean something else.
+	cmd := exec.CommandContext(ctx, name, append(args, descriptorPath(0))...)
+	if errors.Is(cmd.Err, exec.ErrNotFound) {
+		return nil, status.Errorf(status.Unsupported, "%s is not raw, and needs %s: install qemu-utils, or convert it elsewhere", ids.ShellWord(o.name), name)
+	}
+	q := &qemuProcess{Cmd: cmd, name: name, command: args[0], readable: []string{filepath.Dir(cmd.Path), descriptorPath(f.Fd())}, limits: qemuLimits(size)}
+	cmd.Stdin, cmd.Stderr = f, &q.stderr
+	return q, nil
+}
+
+func (q *qemuProcess) start() error {
+	if err := startConfined(q.Cmd, q.readable, q.limits); err != nil {
+		return fmt.Errorf("cannot start %s: %w", q.name, err)
+	}
+	return nil
+}
+
+// end waits for the process to end, and kills it if that takes longer than wait. Only the first call counts.
+func (q *qemuProcess) end(wait time.Duration) {
+	q.ended.Do(func() {
+		defer time.AfterFunc(wait, func() { _ = q.Process.Kill() }).Stop() // it may have ended just now
+		_ = q.Wait()                                                       // ProcessState has the outcome
+	})
+}
+
+// qemuImg runs qemu-img on an image. parse, unless it is nil, reads its output, and may end it with a *status.Error.
+func (o *opener) qemuImg(ctx context.Context, f *os.File, parse func(*json.Decoder) error, args ...string) error {
+	q, err := o.qemu(ctx, f, "qemu-img", args...)
 	if err != nil {
 		return err
 	}
-	var inherited []*os.File
-	var read, write []string
-	for i, a := range args {
-		if n := slices.IndexFunc(o.temps, func(t *os.File) bool { return t.Name() == a }); n >= 0 {
-			// A temporary file is unlinked, so qemu-img reopens it through a descriptor.
-			args[i] = descriptorPath(uintptr(3 + len(inherited)))
-			inherited, write = append(inherited, o.temps[n]), append(write, descriptorPath(o.temps[n].Fd()))
-		} else if a == f.Name() && f == o.In { // qemu-img has its own standard input
-			args[i] = descriptorPath(uintptr(3 + len(inherited)))
-			inherited, read = append(inherited, f), append(read, descriptorPath(f.Fd()))
-		} else if a == f.Name() { // a relative name may contain a colon or start with a dash
-			abs, err := filepath.Abs(a)
-			if err != nil {
-				return err
-			}
-			args[i], read = abs, append(read, abs)
-		}
-	}
-	cmd := exec.CommandContext(ctx, "qemu-img", args...)
-	if errors.Is(cmd.Err, exec.ErrNotFound) {
-		return status.Errorf(status.Unsupported, "%s is not raw, and needs qemu-img: install qemu-utils, or convert it elsewhere", ids.ShellWord(o.name))
-	}
-	var stderr firstBytes
-	cmd.ExtraFiles, cmd.Stderr = inherited, &stderr
-	stdout, err := cmd.StdoutPipe()
+	stdout, err := q.StdoutPipe()
 	if err == nil {
-		err = startConfined(cmd, read, write, qemuImgLimits(size))
+		err = q.start()
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("cannot start qemu-img: %w", err), ctx.Err())
+		return errors.Join(err, ctx.Err())
 	}
 	var invalid error
 	if parse != nil {
 		invalid = parse(json.NewDecoder(stdout))
 	}
+	if _, refused := errors.AsType[*status.Error](invalid); refused {
+		q.end(0)
+		return invalid
+	}
 	_, err = io.Copy(io.Discard, stdout)
-	switch err = errors.Join(cmd.Wait(), err); {
+	switch err = errors.Join(q.Wait(), err); {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case err != nil:
-		return o.qemuImgError(args[0], cmd.ProcessState.ExitCode(), string(stderr), qemuImgLimits(size))
+		return o.qemuError(q)
 	case invalid != nil:
 		return fmt.Errorf("qemu-img %s returned invalid JSON: %w", args[0], invalid)
 	}
 	return nil
 }
 
-// qemuImgError explains why a command of qemu-img has failed. Its exit status is -1 after a signal.
-func (o *opener) qemuImgError(command string, exit int, stderr string, limits processLimits) error {
-	said, _, _ := strings.Cut(strings.TrimSpace(stderr), "\n")
+// qemuError explains why a process has failed.
+func (o *opener) qemuError(q *qemuProcess) error {
+	said, _, _ := strings.Cut(strings.TrimSpace(string(q.stderr)), "\n")
 	said = errorPrefix().ReplaceAllString(said, "")
 	name := ids.ShellWord(o.name)
-	switch {
+	switch exit := q.ProcessState.ExitCode(); { // -1 after a signal
 	case exit < 0, strings.Contains(said, "Cannot allocate memory"):
-		return status.Errorf(status.Unsupported, "qemu-img has crashed on %s, or exceeded its limit of %s of memory or %d s of CPU time: if you trust the "+
-			"image, convert it with `qemu-img convert -O raw` and import the result", name, ids.FormatSize(limits.memoryBytes), limits.cpuSeconds)
-	case strings.Contains(said, "No space left"):
-		return noSpaceError(o.name, o.dir)
-	case strings.Contains(said, "File too large"):
-		return o.errFileTooLarge()
+		return status.Errorf(status.Unsupported, "%s has crashed on %s, or exceeded its limit of %s of memory or %d s of CPU time: if you trust the "+
+			"image, convert it with `qemu-img convert -O raw` and import the result", q.name, name, ids.FormatSize(q.limits.memoryBytes), q.limits.cpuSeconds)
 	case strings.Contains(said, "Failed to get"): // a lock
 		return status.Errorf(status.Held, "%s is in use by another program, possibly a running VM: stop that program first, or import a copy made while it was stopped", name)
-	case command == "check" && (exit == checkLeaks || exit == checkCannot):
+	case exit == 0 && said != "": // qemu-nbd hangs up if it cannot read a cluster
+		return o.damaged(errors.New(said))
+	case q.command == "check" && (exit == checkLeaks || exit == checkCannot):
 		return nil
-	case command == "check":
-		return fmt.Errorf("%w; run `qemu-img check %s` for details", o.damaged(errors.New(said)), ids.ShellWord(name))
+	case q.command == "check":
+		return fmt.Errorf("%w; run `qemu-img check %s` for details", o.damaged(errors.New(said)), name)
 	}
-	return status.Errorf(status.Unsupported, "qemu-img cannot read %s (%s): export it from its source as a standalone qcow2 or raw image, and import that", name, said)
+	return status.Errorf(status.Unsupported, "%s cannot read %s (%s): export it from its source as a standalone qcow2 or raw image, and import that", q.name, name, said)
 }
 
 // firstBytes is a writer that keeps the first 4 KiB. `qemu-img check` prints a line for each damaged cluster.
@@ -220,5 +198,5 @@ func (b *firstBytes) Write(p []byte) (int, error) {
 // descriptorPath returns the path under which a process finds one of its own open files.
 func descriptorPath(fd uintptr) string { return fmt.Sprintf("/proc/self/fd/%d", fd) }
 
-// errorPrefix matches the boilerplate at the start of qemu-img's errors.
-var errorPrefix = lazy.Regexp(`^qemu-img: (Could not open '[^']*': )*`)
+// errorPrefix matches the boilerplate at the start of QEMU's errors.
+var errorPrefix = lazy.Regexp(`^qemu-(img|nbd): ((Could not open|Failed to blk_new_open) '[^']*': |Disconnect client, due to: )*`)

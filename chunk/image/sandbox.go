@@ -1,4 +1,4 @@
-// This file sandboxes qemu-img with Landlock and resource limits.
+// This file sandboxes qemu-img and qemu-nbd with Landlock and resource limits.
 
 package image
 
@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
+	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -36,18 +36,26 @@ func (l processLimits) apply(pid int) error {
 	return nil
 }
 
-// startConfined starts a program that can read only systemPaths and the paths in read, write only
-// below the paths in write, and make no TCP connections. Landlock enforces this for any user. On a
-// kernel without Landlock (before 5.13) the program runs unrestricted.
-func startConfined(cmd *exec.Cmd, read, write []string, limits processLimits) error {
+// startConfined starts a program that can read only systemPaths and the paths in read, write no file,
+// and make no TCP connections. Landlock enforces this for any user. On a kernel without Landlock
+// (before 5.13) the program runs unrestricted. It is killed if this process dies.
+func startConfined(cmd *exec.Cmd, read []string, limits processLimits) error {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the confined thread exits with this goroutine
-		err := confine(append([]string{filepath.Dir(cmd.Path)}, append(read, systemPaths...)...), append(write, "/dev/null"))
+		err := confine(append(read, systemPaths...), []string{"/dev/null"})
 		if err == nil {
 			err = cmd.Start()
 		}
-		done <- err
+		if err != nil {
+			done <- err
+			return
+		}
+		pid := cmd.Process.Pid
+		done <- nil
+		for unix.Waitid(unix.P_PID, pid, &unix.Siginfo{}, unix.WEXITED|unix.WNOWAIT, nil) == unix.EINTR { // the end of this thread would kill it
+		}
 	}()
 	if err := <-done; err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -218,6 +220,7 @@ func importImage(ctx context.Context, run *admin.TaskRun, op *pb.CreateVolume, s
 	if err := run.Cursor(&at); err != nil {
 		return err
 	}
+	src.NBD = func(ctx context.Context, c net.Conn) (image.Export, error) { return nbdclient.Open(ctx, c, "") }
 	var in *image.Stream
 	var img *image.Image
 	switch {
