@@ -56,6 +56,7 @@ func (o *opener) convert(ctx context.Context, f *os.File, format string) (*conve
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+	o.Say("converting %s from %s", o.name, format)
 	return c, nil
 }
 
