@@ -199,4 +199,4 @@ func (b *firstBytes) Write(p []byte) (int, error) {
 func descriptorPath(fd uintptr) string { return fmt.Sprintf("/proc/self/fd/%d", fd) }
 
 // errorPrefix matches the boilerplate at the start of QEMU's errors.
-var errorPrefix = lazy.Regexp(`^qemu-(img|nbd): ((Could not open|Failed to blk_new_open) '[^']*': |Disconnect client, due to: )*`)
+var errorPrefix = lazy.Regexp(`^qemu-(img|nbd): ((Could not open|Failed to blk_new_open) '[^']*': |Disconnect client, due to: |Failed to send reply: )*`)

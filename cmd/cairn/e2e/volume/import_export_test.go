@@ -66,6 +66,12 @@ func TestImportRefusesBadImages(t *testing.T) {
 		write(cut, b[:len(b)/2])
 		n.Refuses("is damaged or truncated", "volume", "import", "x", at(cut))
 	}
+	testkit.Tool(t, "qemu-img", "convert", "-f", "raw", "-O", "vmdk", "-o", "subformat=streamOptimized", at("odd"), at("packed.vmdk"))
+	packed, err := os.ReadFile(at("packed.vmdk"))
+	n.Must(err)
+	clear(packed[len(packed)/2:][:70_000]) // this shows only when it is decompressed, during the copy
+	write("packed.vmdk", packed)
+	n.Refuses("is damaged or truncated (reading from file failed", "volume", "import", "x", at("packed.vmdk"))
 	testkit.Tool(t, "qemu-img", "create", "-q", "-f", "qcow2", "-b", at("odd"), "-F", "raw", at("over.qcow2"))
 	n.Refuses("is an overlay on the backing file "+at("odd"), "volume", "import", "x", at("over.qcow2"))
 	testkit.Tool(t, "qemu-img", "convert", "-f", "raw", "-O", "qcow2", at("odd"), at("again"))
