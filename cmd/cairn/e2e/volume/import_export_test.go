@@ -71,7 +71,9 @@ func TestImportRefusesBadImages(t *testing.T) {
 	n.Must(err)
 	clear(packed[len(packed)/2:][:70_000]) // this shows only when it is decompressed, during the copy
 	write("packed.vmdk", packed)
-	n.Refuses("is damaged or truncated (reading from file failed", "volume", "import", "x", at("packed.vmdk"))
+	if r := n.Cairn("volume", "import", "x", at("packed.vmdk")); r.Status != testkit.ExitFailed || !strings.Contains(r.Err, "packed.vmdk is damaged or truncated") {
+		t.Errorf("a damaged cluster: %+v", r)
+	}
 	testkit.Tool(t, "qemu-img", "create", "-q", "-f", "qcow2", "-b", at("odd"), "-F", "raw", at("over.qcow2"))
 	n.Refuses("is an overlay on the backing file "+at("odd"), "volume", "import", "x", at("over.qcow2"))
 	testkit.Tool(t, "qemu-img", "convert", "-f", "raw", "-O", "qcow2", at("odd"), at("again"))
