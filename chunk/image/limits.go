@@ -25,7 +25,7 @@ const (
 	daemonWindowMax = 128 << 20 // enough for every compression level of both
 
 	// All levels together may yield expansionBase bytes, and expansionRatio for each byte of the source.
-	// One level of gzip, xz or zstd stays below that ratio even for zeros. The holes of a sparse
+	// One level of gzip, xz or zstd stays below that ratio even for zeros; for bzip2 see bzip2.go. The holes of a sparse
 	// member or a converted image cost nothing, and do not count.
 	expansionBase  = 64 << 30
 	expansionRatio = 40_000
@@ -38,12 +38,12 @@ func expansionMax(sourceBytes int64) int64 {
 	return expansionBase + expansionRatio*min(sourceBytes, nestedMax*sizeMax/expansionRatio)
 }
 
-// qemuImgLimits returns the limits of one run of qemu-img on a file.
-func qemuImgLimits(fileBytes int64) processLimits {
+// qemuLimits returns the limits of one run of qemu-img or qemu-nbd on a file.
+func qemuLimits(fileBytes int64) processLimits {
 	return processLimits{memoryBytes: 2 << 30, cpuSeconds: 60 + uint64(fileBytes)>>20}
 }
 
-// expand counts bytes that have been unpacked or converted.
+// expand counts bytes that are unpacked or converted.
 func (o *opener) expand(n int64) error {
 	if o.expansion.Add(-n) < 0 {
 		return o.errExpansion()
