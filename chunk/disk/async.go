@@ -23,6 +23,9 @@ const (
 // asyncReads bounds a File's reads in the kernel, so that a hung disk leaves room in a loop's AIO context.
 const asyncReads = 64
 
+// readBatch is the number of reads in one submission. The disk starts none before the kernel has prepared them all.
+const readBatch = 8
+
 // async is the state of a File's asynchronous I/O. File.mu guards it.
 type async struct {
 	possible      bool       // for block devices, and files on ext4 and XFS
@@ -33,17 +36,22 @@ type async struct {
 	pause         time.Time
 }
 
-// asyncQueue holds operations until a loop submits them.
+// asyncQueue holds operations until a loop submits them, and receives their results.
 type asyncQueue struct {
 	fifo.Queue[*Op]
+	d         *File
 	submit    func(*loop.Loop) // File.submitAsync for this queue
 	scheduled bool             // submit is queued or running
+	batch     []*loop.IO       // of the running submit
+	spare     []*loop.IO       // at most as many as were in flight at once
 }
+
+var _ loop.Receiver = (*asyncQueue)(nil)
 
 func (d *File) setUpAsync() {
 	d.async.possible = d.direct != nil && (d.onExt4OrXFS() || d.device && d.dropCache() == nil)
 	for _, q := range []*asyncQueue{&d.async.writes, &d.async.reads} {
-		q.submit = func(l *loop.Loop) { d.submitAsync(l, q) }
+		q.d, q.submit = d, func(l *loop.Loop) { d.submitAsync(l, q) }
 	}
 }
 
@@ -89,78 +97,131 @@ func (d *File) submitAsync(l *loop.Loop, q *asyncQueue) {
 	a := &d.async
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for reads := q == &a.reads; q.Len() > 0 && !(reads && a.reading == asyncReads); {
-		op := q.Take()
-		if reads {
-			a.reading++
+	for {
+		n := min(q.Len(), 1) // a write that blocks should not hold back earlier ones
+		if q == &a.reads {
+			n = min(q.Len(), readBatch, asyncReads-a.reading)
 		}
-		if a.paused() || !d.submitTo(l, op) {
-			if reads {
-				a.reading--
-			}
-			d.end(op)
-			d.enqueue(op)
-			d.endAsync()
+		if n == 0 {
+			break
 		}
+		began := now()
+		for range n {
+			q.batch = append(q.batch, q.prepare(q.Take(), began))
+		}
+		for _, io := range q.batch[d.submitBatch(l, q.batch, began):] {
+			d.enqueue(q.finish(io))
+			d.endAsync(1)
+		}
+		clear(q.batch)
+		q.batch = q.batch[:0]
 	}
 	q.scheduled = false
 }
 
-// submitTo reports whether the kernel has taken op. It releases d.mu meanwhile.
-func (d *File) submitTo(l *loop.Loop, op *Op) bool {
-	a, began := &d.async, now()
-	io := loop.IO{FD: d.fd, Done: func(n int, err error) { d.completeAsync(l, op, began, n, err) }}
+// prepare returns op as a loop takes it. The caller must hold File.mu.
+func (q *asyncQueue) prepare(op *Op, began time.Duration) (io *loop.IO) {
+	d := q.d
+	if last := len(q.spare) - 1; last >= 0 {
+		io, q.spare = q.spare[last], q.spare[:last]
+	} else {
+		io = new(loop.IO)
+	}
+	io.FD, io.Receiver, io.User = d.fd, q, op
 	if op.Kind != Sync {
 		io.FD, io.Data, io.Off, io.Sync, io.Read = d.directFD, op.Bufs[0], op.Off, op.Durable, op.Kind == Read
-		io.NoWait = io.Read && !a.mayWait
+		io.NoWait = io.Read && !d.async.mayWait
 	}
 	if op.Kind == Read {
+		op.began = began
+		d.async.reading++
 		d.begin(op, began)
 	}
+	return io
+}
+
+// finish undoes prepare, once the kernel does not have the operation. The caller must hold File.mu.
+func (q *asyncQueue) finish(io *loop.IO) *Op {
+	op := io.User.(*Op)
+	if q.d.end(op); op.Kind == Read {
+		q.d.async.reading--
+	}
+	*io = loop.IO{}
+	q.spare = append(q.spare, io)
+	return op
+}
+
+// submitBatch returns how many operations the kernel has taken. It releases d.mu meanwhile, so those may have
+// completed already.
+func (d *File) submitBatch(l *loop.Loop, ios []*loop.IO, began time.Duration) int {
+	a := &d.async
+	if a.paused() {
+		return 0
+	}
 	d.mu.Unlock()
-	err := l.Submit(io)
+	n, err := l.Submit(ios...)
 	slow := now()-began >= slowSubmit
 	d.mu.Lock()
-	if a.mayWait = a.mayWait || io.NoWait && unsupported(err); slow || err != nil {
+	if a.mayWait = a.mayWait || unsupported(err) && ios[n].NoWait; slow || err != nil {
 		a.pause = time.Now().Add(asyncPause)
 	}
-	return err == nil
+	return n
 }
 
 func unsupported(err error) bool { return errors.Is(err, unix.EOPNOTSUPP) }
 
-// completeAsync runs on loop l. A worker repeats an operation that was short, or a read that has failed at
-// once, and gets the reason if there is one. Some kernels and drivers answer RWF_NOWAIT with EIO.
-func (d *File) completeAsync(l *loop.Loop, op *Op, began time.Duration, n int, err error) {
-	a, read := &d.async, op.Kind == Read
-	again := err == nil && op.Kind != Sync && n < len(op.Bufs[0]) || read && err != nil && (err == unix.EAGAIN || unsupported(err) || now()-began < slowSubmit)
-	d.mu.Lock()
-	d.end(op)
-	if read {
-		a.reading--
-		a.mayWait = a.mayWait || again && err != nil && err != unix.EAGAIN
+// Completed implements loop.Receiver.
+func (q *asyncQueue) Completed(l *loop.Loop, ios []*loop.IO) {
+	type result struct {
+		op  *Op
+		err error
 	}
-	if again {
-		d.enqueue(op)
-	} else {
-		d.took.histogramOf(op).Add(now() - op.submitted)
+	d, a, at := q.d, &q.d.async, now()
+	results := make([]result, 0, 32)
+	d.mu.Lock()
+	for _, io := range ios {
+		again, err := a.repeats(io, at), io.Err
+		if op := q.finish(io); again {
+			d.enqueue(op)
+		} else {
+			d.took.histogramOf(op).Add(at - op.submitted)
+			results = append(results, result{op, err})
+		}
 	}
 	d.mu.Unlock()
-	if !again {
-		op.Done(d.wrapError(op, err))
+	burst := new(Burst)
+	for _, r := range results {
+		burst.Complete(r.op, d.wrapError(r.op, r.err))
 	}
+	burst.End()
 	d.mu.Lock()
 	submit := !a.reads.scheduled && a.reads.Len() > 0
 	a.reads.scheduled = a.reads.scheduled || submit
-	d.endAsync()
+	d.endAsync(len(ios))
 	d.mu.Unlock()
 	if submit {
 		a.reads.submit(l)
 	}
 }
 
-func (d *File) endAsync() {
-	if d.async.inFlight--; d.closed {
+// repeats reports whether a worker has to repeat an operation: one that was short, or a read that has failed at
+// once. The worker gets the reason if there is one. Some kernels and drivers answer RWF_NOWAIT with EIO.
+func (a *async) repeats(io *loop.IO, at time.Duration) bool {
+	switch {
+	case io.Err == nil:
+		return io.N < len(io.Data)
+	case !io.Read:
+		return false
+	case io.Err == unix.EAGAIN:
+		return true
+	}
+	refused := unsupported(io.Err) || at-io.User.(*Op).began < slowSubmit
+	a.mayWait = a.mayWait || refused
+	return refused
+}
+
+func (d *File) endAsync(n int) {
+	if d.async.inFlight -= n; d.closed {
 		d.wakeAll()
 	}
 }

@@ -129,3 +129,42 @@ func TestDeviceReadsNoStaleCache(t *testing.T) {
 	expect(d, "during")
 	must(t, d.Close())
 }
+
+// The kernel refuses a read in the middle of a batch. It and the later ones go to the workers, and each completes once.
+func TestWorkersTakeTheRestOfARefusedBatch(t *testing.T) {
+	const blocks, refused = 2 * readBatch, 2
+	d, err := open(linux{}, loopDevice(t, blocks*Align))
+	l, lerr := loop.For("")
+	must(t, err, lerr)
+	data := Aligned(blocks * Align)
+	for i := range data {
+		data[i] = byte(1 + i/Align)
+	}
+	must(t, do(d, &Op{Kind: Write, Direct: true, Bufs: [][]byte{data}}))
+	got, results := Aligned(len(data)), make(chan error, 2*blocks)
+	l.NewTask().Run(func() {
+		for i := range int64(blocks) {
+			op := &Op{Kind: Read, Direct: true, Prompt: true, Off: i * Align, Bufs: [][]byte{got[i*Align:][:Align]}, Done: func(err error) { results <- err }}
+			if i != refused {
+				d.Submit(op)
+				continue
+			}
+			d.mu.Lock()
+			if op.Off = -Align; !d.offerToLoop(op) { // Submit would check the offset
+				d.enqueue(op)
+			}
+			d.mu.Unlock()
+		}
+	})
+	must(t, d.Close())
+	failures, completions := 0, len(results)
+	for range completions {
+		if <-results != nil {
+			failures++
+		}
+	}
+	clear(data[refused*Align:][:Align])
+	if completions != blocks || failures != 1 || !bytes.Equal(got, data) || d.async.reading != 0 || d.Oldest() != 0 {
+		t.Errorf("%d completions and %d failures; the data is right: %v; %d reads are left", completions, failures, bytes.Equal(got, data), d.async.reading)
+	}
+}

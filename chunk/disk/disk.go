@@ -62,8 +62,31 @@ type Op struct {
 	// Done is called exactly once, from any goroutine, possibly before Submit returns. A nil error
 	// means that every byte was transferred. Done must not wait for another operation.
 	Done func(error)
+	// Burst is for Done to read. It is nil unless the disk completes the operation as part of one.
+	Burst *Burst
 
 	submitted time.Duration // for a File's Latency
+	began     time.Duration // when an event loop took the read
+}
+
+// Burst is a series of operations of one disk that complete together, on one goroutine. Their Done functions can
+// leave work for its end, and so do it once for all.
+type Burst struct {
+	// Rest is that work, or nil. It belongs to the disk's user.
+	Rest interface{ Finish() }
+}
+
+// Complete calls the Done function of op.
+func (b *Burst) Complete(op *Op, err error) {
+	op.Burst = b
+	op.Done(err)
+}
+
+// End follows the last Complete.
+func (b *Burst) End() {
+	if b.Rest != nil {
+		b.Rest.Finish()
+	}
 }
 
 // Disk is a fixed-size array of bytes.

@@ -259,14 +259,14 @@ func (s *Store) startRead(r *read, out *outbox) {
 	direct := s.cfg.Cache != nil || r.flags&wire.FlagDirect != 0 || r.attempt == knownBad
 	prompt := r.flags&wire.FlagDirect == 0
 	r.into, r.buf = false, buffers.Get(len(r.ents)*blockBytes)
-	var ops []*disk.Op
+	ops := make([]*disk.Op, 0, len(r.few))
 	eachRun(r.ents, r.buf, func(i int, off int64, b []byte) bool {
 		n := 0
 		if !asked {
 			n = r.fromMemory(i, off, b)
 		}
 		if n < len(b) {
-			ops = append(ops, &disk.Op{Kind: disk.Read, Direct: direct, Prompt: prompt, Off: off + int64(n), Bufs: [][]byte{b[n:]}, Done: r.gotRun})
+			ops = append(ops, r.newRun(disk.Op{Kind: disk.Read, Direct: direct, Prompt: prompt, Off: off + int64(n)}, b[n:]))
 		}
 		return true
 	})
@@ -275,6 +275,16 @@ func (s *Store) startRead(r *read, out *outbox) {
 		return
 	}
 	r.submit(ops)
+}
+
+// newRun returns op as a read into b, which is one of r's runs.
+func (r *read) newRun(op disk.Op, b []byte) *disk.Op {
+	run := &struct { // one allocation
+		disk.Op
+		bufs [1][]byte
+	}{op, [1][]byte{b}}
+	run.Bufs, run.Done = run.bufs[:], func(err error) { r.gotRun(run.Burst, err) }
+	return &run.Op
 }
 
 func (r *read) submit(ops []*disk.Op) {
@@ -293,16 +303,35 @@ func (s *Store) readInto(r *read, out *outbox) bool {
 	return ok
 }
 
-// gotRun completes one of a read's disk operations.
-func (r *read) gotRun(err error) {
+// gotRun completes one of a read's disk operations. The replies of a burst, which may be nil, are delivered together.
+func (r *read) gotRun(b *disk.Burst, err error) {
 	if err != nil {
-		r.failed.Store(&err)
+		failure := err // only a failure is allocated
+		r.failed.Store(&failure)
 	}
-	if r.left.Add(-1) == 0 {
-		var out outbox
-		r.s.finishRead(r, true, &out)
-		out.deliver(r.s)
+	if r.left.Add(-1) > 0 {
+		return
 	}
+	if b == nil {
+		b = new(disk.Burst)
+		defer b.End()
+	}
+	if b.Rest == nil {
+		b.Rest = &burstReplies{r.s, outboxes.Get().(*outbox)}
+	}
+	r.s.finishRead(r, true, b.Rest.(*burstReplies).out)
+}
+
+// burstReplies collects the replies to the reads that a burst has completed.
+type burstReplies struct {
+	s   *Store
+	out *outbox
+}
+
+// Finish delivers them.
+func (b *burstReplies) Finish() {
+	b.out.deliver(b.s)
+	b.out.recycle()
 }
 
 // finishRead verifies the data, and replies or reads it again.

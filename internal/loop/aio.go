@@ -5,6 +5,7 @@ package loop
 import (
 	"errors"
 	"os"
+	"slices"
 	"sync"
 	"unsafe"
 
@@ -14,7 +15,10 @@ import (
 // aioDepth bounds a loop's disk operations in flight.
 const aioDepth = 512
 
-// IO is a direct read, a direct write or an fdatasync.
+// MaxBatch bounds the operations of one Submit.
+const MaxBatch = 64
+
+// IO is a direct read, a direct write or an fdatasync. The loop owns it from Submit until its receiver has it.
 type IO struct {
 	FD   int
 	Data []byte // nil for an fdatasync
@@ -22,9 +26,19 @@ type IO struct {
 	Sync bool // the write completes once it is durable
 	Read bool
 	// NoWait makes the operation complete with EAGAIN if its submission would block.
-	NoWait bool
-	// Done is called on the loop with the number of bytes transferred.
-	Done func(n int, err error)
+	NoWait   bool
+	Receiver Receiver
+	User     any // for the receiver
+
+	N   int // bytes transferred
+	Err error
+
+	iocb iocb
+}
+
+// Receiver gets its operations that have completed in one turn of a loop, on that loop. Its type must be comparable.
+type Receiver interface {
+	Completed(l *Loop, ios []*IO)
 }
 
 // iocb and ioEvent are the structures of linux/aio_abi.h on a little-endian machine.
@@ -58,15 +72,8 @@ type aio struct {
 	eventFD int
 
 	// guarded by Loop.mu
-	inFlight map[uint64]*request
-	lastTag  uint64
-}
-
-// request is an operation in flight. It keeps the kernel's pointers valid.
-type request struct {
-	io   IO
-	iocb iocb
-	list [1]*iocb
+	inFlight []*IO    // by tag; keeps the kernel's pointers valid
+	freeTags []uint64 // where inFlight is nil
 }
 
 func (l *Loop) setUpAIO() (err error) {
@@ -77,50 +84,75 @@ func (l *Loop) setUpAIO() (err error) {
 	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, aioDepth, uintptr(unsafe.Pointer(&a.context)), 0); errno != 0 {
 		return errors.Join(os.NewSyscallError("io_setup", errno), closeAll(a.eventFD))
 	}
-	a.inFlight = map[uint64]*request{}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_, err = l.register(a.eventFD, readEvents, func(uint32) { l.reap() })
 	return err
 }
 
-// Submit starts an operation. If it returns an error, nothing has happened, and the caller should use
-// ordinary system calls. Submit may block on a file system's locks or on a hung disk, so it belongs in
+// Submit starts up to MaxBatch operations, usually with one system call, and returns how many it has started.
+// If that is not all, nothing has happened to the rest, and the error is that of the first of them; the caller
+// should use ordinary system calls. Submit may block on a file system's locks or on a hung disk, so it belongs in
 // a function given to Later, where it holds up no task.
-func (l *Loop) Submit(io IO) error {
+func (l *Loop) Submit(ios ...*IO) (started int, err error) {
 	a := &l.aio
 	if a.once.Do(func() { a.err = l.setUpAIO() }); a.err != nil {
-		return a.err
+		return 0, a.err
 	}
-	r := &request{io: io, iocb: iocb{opcode: opFdatasync, fd: uint32(io.FD), flags: flagEventFD, eventFD: uint32(a.eventFD)}}
-	if r.list[0] = &r.iocb; io.Data != nil {
-		r.iocb.opcode, r.iocb.length, r.iocb.offset = opWrite, uint64(len(io.Data)), uint64(io.Off)
-		r.iocb.buffer = uint64(uintptr(unsafe.Pointer(unsafe.SliceData(io.Data))))
-		if io.Read {
-			r.iocb.opcode = opRead
-		} else if io.Sync {
-			r.iocb.rwFlags = unix.RWF_DSYNC
-		}
-		if io.NoWait {
-			r.iocb.rwFlags |= unix.RWF_NOWAIT
-		}
-	}
+	var list [MaxBatch]*iocb
 	l.mu.Lock()
-	a.lastTag++
-	r.iocb.tag = a.lastTag
-	a.inFlight[r.iocb.tag] = r
+	for i, io := range ios {
+		list[i] = a.add(io)
+	}
 	l.mu.Unlock()
-	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, a.context, 1, uintptr(unsafe.Pointer(&r.list)))
-	if errno == 0 {
-		return nil
+	for started < len(ios) { // the kernel stops at the first failure, and reports it only if it has started nothing
+		n, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, a.context, uintptr(len(ios)-started), uintptr(unsafe.Pointer(&list[started])))
+		if errno != 0 {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			for _, io := range ios[started:] {
+				a.remove(io.iocb.tag)
+			}
+			return started, os.NewSyscallError("io_submit", errno)
+		}
+		started += int(n)
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(a.inFlight, r.iocb.tag)
-	return os.NewSyscallError("io_submit", errno)
+	return started, nil
 }
 
-// reap queues the callbacks of the completed operations. The caller must hold l.mu.
+// add registers an operation, and returns it as the kernel takes it.
+func (a *aio) add(io *IO) *iocb {
+	c := &io.iocb
+	*c = iocb{tag: uint64(len(a.inFlight)), opcode: opFdatasync, fd: uint32(io.FD), flags: flagEventFD, eventFD: uint32(a.eventFD)}
+	if last := len(a.freeTags) - 1; last >= 0 {
+		c.tag, a.freeTags = a.freeTags[last], a.freeTags[:last]
+		a.inFlight[c.tag] = io
+	} else {
+		a.inFlight = append(a.inFlight, io)
+	}
+	if io.Data == nil {
+		return c
+	}
+	c.opcode, c.length, c.offset = opWrite, uint64(len(io.Data)), uint64(io.Off)
+	c.buffer = uint64(uintptr(unsafe.Pointer(unsafe.SliceData(io.Data))))
+	if io.Read {
+		c.opcode = opRead
+	} else if io.Sync {
+		c.rwFlags = unix.RWF_DSYNC
+	}
+	if io.NoWait {
+		c.rwFlags |= unix.RWF_NOWAIT
+	}
+	return c
+}
+
+func (a *aio) remove(tag uint64) *IO {
+	io := a.inFlight[tag]
+	a.inFlight[tag], a.freeTags = nil, append(a.freeTags, tag)
+	return io
+}
+
+// reap queues the completed operations for their receivers. The caller must hold l.mu.
 func (l *Loop) reap() {
 	var events [32]ioEvent
 	var noWait unix.Timespec
@@ -132,17 +164,33 @@ func (l *Loop) reap() {
 		} else if errno != 0 {
 			panic("io_getevents: " + errno.Error()) // cannot happen: the context and the addresses are valid
 		}
-		for _, e := range events[:n] {
-			done := l.aio.inFlight[e.tag].io.Done
-			delete(l.aio.inFlight, e.tag)
-			if e.result < 0 {
-				l.later.Add(func(*Loop) { done(0, unix.Errno(-e.result)) })
-			} else {
-				l.later.Add(func(*Loop) { done(int(e.result), nil) })
+		ios := make([]*IO, n)
+		for i, e := range events[:n] {
+			io := l.aio.remove(e.tag)
+			if ios[i], io.N, io.Err = io, int(e.result), nil; e.result < 0 {
+				io.N, io.Err = 0, unix.Errno(-e.result)
 			}
 		}
+		l.distribute(ios)
 		if int(n) < len(events) {
 			return
 		}
+	}
+}
+
+// distribute queues one call for each receiver, and keeps the order of its operations.
+func (l *Loop) distribute(ios []*IO) {
+	for len(ios) > 0 {
+		to, n := ios[0].Receiver, 0
+		for i, io := range ios {
+			if io.Receiver == to {
+				copy(ios[n+1:], ios[n:i])
+				ios[n] = io
+				n++
+			}
+		}
+		own := slices.Clip(ios[:n])
+		l.later.Add(func(l *Loop) { to.Completed(l, own) })
+		ios = ios[n:]
 	}
 }

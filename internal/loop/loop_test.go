@@ -310,32 +310,66 @@ func TestPollingStopsWhenItDoesNotPay(t *testing.T) {
 	}
 }
 
+// inbox receives completed operations.
+type inbox chan *IO
+
+func (in inbox) Completed(_ *Loop, ios []*IO) {
+	for _, io := range ios {
+		in <- io
+	}
+}
+
 func TestDiskIOCompletesOnTheLoop(t *testing.T) {
 	f, err := os.Create(filepath.Join(t.TempDir(), "file"))
 	must(t, err)
 	l, err := For("")
 	must(t, err)
-	type result struct {
-		n   int
-		err error
+	inboxes := [2]inbox{make(inbox, MaxBatch), make(inbox, MaxBatch)}
+	var ios []*IO
+	for i := range MaxBatch { // more than one call of reap takes
+		ios = append(ios, &IO{FD: int(f.Fd()), Data: []byte{byte(i), 1}, Off: int64(2 * i), Sync: i == 0, Receiver: inboxes[i%2]})
 	}
-	results := make(chan result, 100)
-	done := func(n int, err error) { results <- result{n, err} }
-	for i := range cap(results) { // more than one call of reap takes
-		must(t, l.Submit(IO{FD: int(f.Fd()), Data: []byte{byte(i), 1}, Off: int64(2 * i), Sync: i == 0, Done: done}))
-	}
-	for range cap(results) {
-		if r := await(t, results, "a write"); r != (result{n: 2}) {
-			t.Fatalf("a write ended with %+v", r)
+	_, err = l.Submit(ios...)
+	must(t, err)
+	for i := range ios { // buffered writes complete in order
+		if io := await(t, inboxes[i%2], "a write"); io != ios[i] || io.N != 2 || io.Err != nil {
+			t.Fatalf("write %d ended as %+v", i, io)
 		}
 	}
-	must(t, l.Submit(IO{FD: int(f.Fd()), Done: done}), await(t, results, "the sync").err, f.Close())
-	if b, err := os.ReadFile(f.Name()); err != nil || len(b) != 200 || b[198] != 99 {
+	_, err = l.Submit(&IO{FD: int(f.Fd()), Receiver: inboxes[0]})
+	must(t, err, await(t, inboxes[0], "the sync").Err, f.Close())
+	if b, err := os.ReadFile(f.Name()); err != nil || len(b) != 2*MaxBatch || b[2*MaxBatch-2] != MaxBatch-1 {
 		t.Errorf("the file has %v, %v", b, err)
 	}
-	if err := l.Submit(IO{FD: 1 << 20, Done: done}); !errors.Is(err, unix.EBADF) {
-		t.Errorf("a bad descriptor: %v", err)
+}
+
+func TestSubmitStopsAtARefusedOperation(t *testing.T) {
+	f, err := os.Create(filepath.Join(t.TempDir(), "file"))
+	must(t, err)
+	l, err := For("")
+	must(t, err)
+	for bad := range 4 {
+		must(t, f.Truncate(0))
+		in := make(inbox, 4)
+		var ios []*IO
+		for i := range cap(in) {
+			ios = append(ios, &IO{FD: int(f.Fd()), Data: []byte{1}, Off: int64(i), Receiver: in})
+		}
+		ios[bad].FD = 1 << 20
+		if n, err := l.Submit(ios...); n != bad || !errors.Is(err, unix.EBADF) {
+			t.Fatalf("with a bad descriptor in operation %d, Submit returned %d, %v", bad, n, err)
+		}
+		for range bad {
+			must(t, await(t, in, "a write").Err)
+		}
+		l.mu.Lock()
+		left := len(l.aio.inFlight) - len(l.aio.freeTags)
+		l.mu.Unlock()
+		if b, err := os.ReadFile(f.Name()); err != nil || len(b) != bad || left != 0 {
+			t.Errorf("after %d writes the file has %v, %v, and %d operations are in flight", bad, b, err, left)
+		}
 	}
+	must(t, f.Close())
 }
 
 func TestWatchdogIsPostponedSeldom(t *testing.T) {
