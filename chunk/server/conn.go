@@ -35,11 +35,9 @@ type conn struct {
 	channels bool                  // reader only: see wire.FlagChannels
 	lanes    map[ids.StoreID]*lane // reader only
 
-	batch  []*wire.Request        // reader only: collected for store, not submitted yet
-	now    time.Duration          // reader only: when the current frames were read or the last wait ended, since the server's start
-	lane   *lane                  // reader only: destination of batch
-	reads  *[readBufferBytes]byte // reader only: see lendBuffer
-	lent   int                    // reader only: the used part of reads
+	batch  []*wire.Request // reader only: collected for store, not submitted yet
+	now    time.Duration   // reader only: when the current frames were read or the last wait ended, since the server's start
+	lane   *lane           // reader only: destination of batch
 	closer sync.Once
 
 	mu    sync.Mutex // guards the fields below; taken before the outbox's own
@@ -253,26 +251,8 @@ func (c *conn) take(q *wire.Request) error {
 	if admitted, err := c.admit(c.selectLane(st, q), q); !admitted {
 		return err
 	}
-	c.lendBuffer(q)
 	c.batch = append(c.batch, q)
 	return nil
-}
-
-// readBuffers hold the data of a batch's reads, which the store fills and the outbox copies during Submit.
-var readBuffers = sync.Pool{New: func() any { return new([readBufferBytes]byte) }}
-
-const readBufferBytes = 1 << 20
-
-// lendBuffer spares the store allocating the data of a cached read.
-func (c *conn) lendBuffer(q *wire.Request) {
-	n := int(q.Count) * ids.BlockSize
-	if q.Kind != wire.Read || n > readBufferBytes-c.lent {
-		return
-	}
-	if c.reads == nil {
-		c.reads = readBuffers.Get().(*[readBufferBytes]byte)
-	}
-	q.Into, c.lent = c.reads[c.lent:c.lent+n:c.lent+n], c.lent+n
 }
 
 // room blocks while the client has more than a window of unread replies.
@@ -302,10 +282,6 @@ func (c *conn) submit() {
 	c.lane.store.Submit(c.batch, c.lane.sink)
 	clear(c.batch)
 	c.batch = c.batch[:0]
-	if c.reads != nil {
-		readBuffers.Put(c.reads)
-		c.reads, c.lent = nil, 0
-	}
 }
 
 // fail closes the connection immediately because of err. Only the first call has an effect.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/chunk/stream"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -192,9 +191,7 @@ func (c *conn) Replies(rs []*wire.Reply) {
 		s.lane.used, s.lane.moved = s.lane.used-s.cost, now
 		c.s.used.Add(-int64(s.cost))
 		r.ID, r.Took = s.id, uint64((now - s.at).Microseconds()) // time in the store's queue and disk
-		if c.out.Replies(r); r.Pooled {
-			buffers.Put(r.Data)
-		}
+		c.out.Replies(r)
 	}
 	c.freed.Signal()
 	c.mu.Unlock()

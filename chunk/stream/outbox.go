@@ -11,11 +11,13 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/internal/loop"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/status"
@@ -26,13 +28,16 @@ import (
 // typical queue depth goes out in one or two calls.
 const slabBytes = 128 << 10
 
+// recordBytes is the data that fits into a sealed slab.
+const recordBytes = slabBytes - keyring.RecordHead - keyring.RecordTail
+
 var slabs = sync.Pool{New: func() any { return new([slabBytes]byte) }}
 
 // Outbox collects frames for one connection. Everything appended is copied or written, so the
-// caller keeps its buffers. Flush is a combining flush: a caller that finds no write in progress
-// writes everything queued, and other callers leave their frames to it. Only Drained and Stop wait
-// for the socket. Data that the socket does not accept at once is left to a goroutine that runs
-// until the outbox is empty.
+// caller keeps its buffers, except the data of a Pooled reply. Flush is a combining flush: a caller
+// that finds no write in progress writes everything queued, and other callers leave their frames to
+// it. Only Drained and Stop wait for the socket. Data that the socket does not accept at once is left
+// to a goroutine that runs until the outbox is empty.
 //
 // Copying costs 0.2 µs per 4 KiB. Writing from the caller's memory would require that memory to
 // stay untouched until the kernel has it, even after the operation was completed by excluding this
@@ -48,11 +53,17 @@ type Outbox struct {
 	seal    *keyring.Sealer // nil: frames are sent unencrypted
 	chains  wire.Chains     // of the requests that were appended
 	rest    []byte          // the part of the current slab, already sealed, that the socket did not accept
-	queue   [][]byte        // slabs in order; the last one still accepts frames
+	queue   []part          // in order; a slab at the end still accepts frames
 	bytes   int             // appended and not yet accepted by the socket; ≥ the bytes in queue
 	busy    bool            // one goroutine is writing
 	corked  bool            // frames are only collected
 	err     error           // why writing has stopped; nil while alive
+}
+
+// part is a slab, or the unwritten rest of a reply's data.
+type part struct {
+	b      []byte
+	pooled []byte // all of that data; nil for a slab
 }
 
 // NewOutbox returns an outbox for conn. Direct writes to the socket need a
@@ -92,7 +103,8 @@ func (o *Outbox) Requests(qs ...*wire.Request) {
 	}
 }
 
-// Replies appends replies. They are dropped when the outbox has stopped.
+// Replies appends replies, and takes over the data of those that are Pooled. They are dropped when the outbox
+// has stopped.
 func (o *Outbox) Replies(rs ...*wire.Reply) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -102,9 +114,17 @@ func (o *Outbox) Replies(rs ...*wire.Reply) {
 		}
 		b := o.room(frameRoom + 8*len(r.Digests) + entryRoom*len(r.Entries) + len(r.Detail))
 		o.grown(wire.AppendReply(b, r), len(b))
-		o.data(r.Data)
+		if r.Pooled && worthKeeping(r.Data) {
+			o.queue, o.bytes = append(o.queue, part{r.Data, r.Data}), o.bytes+len(r.Data)
+		} else if o.data(r.Data); r.Pooled {
+			buffers.Put(r.Data)
+		}
 	}
 }
+
+// worthKeeping reports whether data should be queued without a copy. With the slab of its header, it then takes
+// less than twice the memory that Pending counts.
+func worthKeeping(d []byte) bool { return len(d) >= 2*slabBytes && 4*len(d) >= 3*cap(d) }
 
 // Frames appends frames that are already encoded.
 func (o *Outbox) Frames(b []byte) {
@@ -123,8 +143,8 @@ const (
 
 // room returns the last slab, or a new one, with n bytes free.
 func (o *Outbox) room(n int) []byte {
-	if k := len(o.queue); k > 0 && o.left(o.queue[k-1]) >= n {
-		return o.queue[k-1]
+	if k := len(o.queue); k > 0 && o.queue[k-1].pooled == nil && o.left(o.queue[k-1].b) >= n {
+		return o.queue[k-1].b
 	}
 	head, around := 0, 0
 	if o.seal != nil {
@@ -136,7 +156,7 @@ func (o *Outbox) room(n int) []byte {
 	} else {
 		b = make([]byte, head, n+around)
 	}
-	o.queue = append(o.queue, b)
+	o.queue = append(o.queue, part{b: b})
 	return b
 }
 
@@ -150,7 +170,7 @@ func (o *Outbox) left(b []byte) int {
 
 // grown puts the last slab back after bytes were appended to it.
 func (o *Outbox) grown(b []byte, before int) {
-	o.queue[len(o.queue)-1] = b
+	o.queue[len(o.queue)-1].b = b
 	o.bytes += len(b) - before
 }
 
@@ -161,7 +181,7 @@ func (o *Outbox) through(d []byte) []byte {
 	if len(d) < slabBytes || o.raw == nil || o.busy || o.corked || o.rest != nil || len(o.queue) != 1 {
 		return d
 	}
-	head := o.queue[0]
+	head := o.queue[0].b
 	o.queue = o.queue[:0]
 	if o.seal != nil {
 		o.bytes += keyring.RecordHead + keyring.RecordTail
@@ -178,7 +198,7 @@ func (o *Outbox) through(d []byte) []byte {
 		if len(d) == 0 {
 			break
 		}
-		n := min(len(d), slabBytes-keyring.RecordHead-keyring.RecordTail)
+		n := min(len(d), recordBytes)
 		b, d = o.seal.SealInto(slabs.Get().(*[slabBytes]byte)[:], d[:n]), d[n:]
 		o.bytes += len(b)
 	}
@@ -274,13 +294,11 @@ func (o *Outbox) writeNow(b []byte) (int, error) {
 // goroutine that write starts when the socket is full.
 func (o *Outbox) write(put func([]byte) (int, error)) {
 	for {
-		b, seal := o.first()
-		if b == nil {
+		p, seal := o.first()
+		if p.b == nil {
 			return
 		}
-		if seal != nil {
-			b = seal.Seal(b)
-		}
+		b := p.slab(seal)
 		n, err := put(b)
 		if o.wrote(b, n, err) {
 			go o.write(o.conn.Write)
@@ -292,26 +310,48 @@ func (o *Outbox) write(put func([]byte) (int, error)) {
 // first returns the next bytes to write, and a sealer if they must still be sealed. The rest of a
 // partly written slab is already sealed; a new slab is sealed once it accepts no more frames. If
 // nothing is queued, first clears busy.
-func (o *Outbox) first() ([]byte, *keyring.Sealer) {
+func (o *Outbox) first() (part, *keyring.Sealer) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if b := o.rest; b != nil && o.err == nil {
 		o.rest = nil
-		return b, nil
+		return part{b: b}, nil
 	}
 	if len(o.queue) == 0 || o.err != nil {
 		o.busy = false
 		o.changed.Broadcast()
-		return nil, nil
+		return part{}, nil
 	}
-	b := o.queue[0]
-	copy(o.queue, o.queue[1:])
-	o.queue[len(o.queue)-1] = nil
-	o.queue = o.queue[:len(o.queue)-1]
+	p := o.queue[0]
+	if p.pooled != nil && len(p.b) > recordBytes {
+		o.queue[0].b = p.b[recordBytes:]
+	} else {
+		o.queue = slices.Delete(o.queue, 0, 1)
+	}
 	if o.seal != nil {
 		o.bytes += keyring.RecordHead + keyring.RecordTail
 	}
-	return b, o.seal
+	return p, o.seal
+}
+
+// slab returns a result of first as it is written. Of a reply's data it takes one record, and recycles the
+// data after the last.
+func (p part) slab(seal *keyring.Sealer) []byte {
+	if p.pooled == nil && seal == nil {
+		return p.b
+	} else if p.pooled == nil {
+		return seal.Seal(p.b)
+	}
+	b, text := slabs.Get().(*[slabBytes]byte)[:], p.b[:min(len(p.b), recordBytes)]
+	if seal != nil {
+		b = seal.SealInto(b, text)
+	} else {
+		b = b[:copy(b, text)]
+	}
+	if len(text) == len(p.b) {
+		buffers.Put(p.pooled)
+	}
+	return b
 }
 
 // wrote accounts for n written bytes of b. It reports whether the rest must be written by a
@@ -385,8 +425,10 @@ func (o *Outbox) Stop(err error) {
 	for o.busy {
 		o.changed.Wait()
 	}
-	for _, b := range o.queue {
-		release(b)
+	for _, p := range o.queue {
+		if p.pooled == nil {
+			release(p.b)
+		}
 	}
 	o.queue, o.rest, o.bytes = nil, nil, 0
 }

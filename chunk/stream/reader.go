@@ -5,6 +5,7 @@ package stream
 import (
 	"io"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -18,6 +19,9 @@ const (
 	shrinkAfter = 256 // consecutive small reads
 )
 
+// largeData is the size from which the data of a read's reply is received into the buffer that the reply will own.
+const largeData = 128 << 10
+
 // MaxFrame is the size of the largest frame.
 const MaxFrame = wire.HeaderBytes + wire.MaxTaggedBody + wire.MaxData
 
@@ -28,9 +32,11 @@ type Reader struct {
 	src        io.Reader
 	buf        []byte
 	begin, end int
-	limit      int // size of the largest frame accepted
-	want       int // size of the frame at begin, once its header is known
-	small      int // consecutive reads that used less than a quarter of buf
+	limit      int    // size of the largest frame accepted
+	want       int    // bytes that the frame at begin takes in buf, once its header is known
+	data       []byte // of that frame, if it is not in buf; see largeData
+	got        int    // bytes of data that have arrived
+	small      int    // consecutive reads that used less than a quarter of buf
 	full       bool
 	chains     wire.Chains // of the requests that were decoded
 }
@@ -49,13 +55,14 @@ type Frame struct {
 	wire.Header
 	Body, Data []byte
 	chains     *wire.Chains
+	pooled     bool // Data is not part of the reader's buffer
 }
 
 // Next returns the next complete frame in the buffer, or false if Fill must read more. After an
 // error the stream is unusable.
 func (r *Reader) Next() (Frame, bool, error) {
 	b := r.buf[r.begin:r.end]
-	if len(b) < wire.HeaderBytes || len(b) < r.want {
+	if len(b) < wire.HeaderBytes || len(b) < r.want || r.got < len(r.data) {
 		return Frame{}, false, nil
 	}
 	h, err := wire.ParseHeader(b)
@@ -66,21 +73,38 @@ func (r *Reader) Next() (Frame, bool, error) {
 	if n > r.limit {
 		return Frame{}, false, status.Errorf(status.TooBig, "frame of %d bytes exceeds the limit of %d", n, r.limit)
 	}
-	if len(b) < n {
-		r.want = n
-		return Frame{}, false, nil
-	}
 	body := wire.HeaderBytes + h.BodyLen
-	r.begin, r.want = r.begin+n, 0
-	return Frame{h, b[wire.HeaderBytes:body:body], b[body:n:n], &r.chains}, true, nil
+	switch {
+	case r.data != nil:
+		f := Frame{h, b[wire.HeaderBytes:body:body], r.data, &r.chains, true}
+		r.begin, r.want, r.data, r.got = r.begin+body, 0, nil, 0
+		return f, true, nil
+	case len(b) >= n:
+		r.begin, r.want = r.begin+n, 0
+		return Frame{h, b[wire.HeaderBytes:body:body], b[body:n:n], &r.chains, false}, true, nil
+	case h.Kind != wire.Read || h.Flags&wire.FlagReply == 0 || h.DataLen < largeData:
+		r.want = n
+	case len(b) < body:
+		r.want = body
+	default:
+		r.data = buffers.Get(h.DataLen)
+		r.got, r.end, r.want = copy(r.data, b[body:]), r.begin+body, body
+	}
+	return Frame{}, false, nil
 }
 
 // Fill waits for more bytes. It returns io.EOF only if the stream ends between frames.
-func (r *Reader) Fill() error {
-	r.fit()
-	n, err := r.src.Read(r.buf[r.end:])
-	r.end += n
-	r.full = r.end == len(r.buf)
+func (r *Reader) Fill() (err error) {
+	var n int
+	if r.got < len(r.data) {
+		n, err = r.src.Read(r.data[r.got:])
+		r.got += n
+	} else {
+		r.fit()
+		n, err = r.src.Read(r.buf[r.end:])
+		r.end += n
+		r.full = r.end == len(r.buf)
+	}
 	switch {
 	case n > 0:
 		return nil // the next read returns any error again
@@ -167,7 +191,7 @@ func (f *Frame) Request() (*wire.Request, error) {
 	return q, nil
 }
 
-// Reply decodes the frame as a reply, with a copy of the data.
+// Reply decodes the frame as a reply, which owns its data. It may be called once.
 func (f *Frame) Reply() (*wire.Reply, error) {
 	r, err := wire.DecodeReply(f.Header, f.Body)
 	if err != nil {
@@ -176,8 +200,12 @@ func (f *Frame) Reply() (*wire.Reply, error) {
 	if len(f.Data)%ids.BlockSize != 0 {
 		return nil, status.Errorf(status.Invalid, "%s reply with a partial block", r.Kind)
 	}
-	if len(f.Data) > 0 {
-		r.Data = append([]byte(nil), f.Data...)
+	if len(f.Data) == 0 {
+		return r, nil
+	}
+	if r.Data, r.Pooled = f.Data, true; !f.pooled {
+		r.Data = buffers.Get(len(f.Data))
+		copy(r.Data, f.Data)
 	}
 	return r, nil
 }

@@ -334,3 +334,22 @@ func FuzzReader(f *testing.F) {
 		}
 	})
 }
+
+// A large reply goes straight into a recycled buffer, whose old content must not pass for the missing part.
+func TestCutLargeReplyIsNotDelivered(t *testing.T) {
+	rep := &wire.Reply{Kind: wire.Read, Data: make([]byte, 2*largeData)}
+	whole := append(wire.AppendReply(nil, rep), rep.Data...)
+	for _, n := range []int{wire.HeaderBytes, len(whole) - len(rep.Data), len(whole) / 2, len(whole) - 1} {
+		r := NewReader(bytes.NewReader(whole[:n]))
+		var err error
+		for err == nil {
+			if _, ok, err := r.Next(); ok || err != nil {
+				t.Fatalf("%d bytes: a frame: %v; %v", n, ok, err)
+			}
+			err = r.Fill()
+		}
+		if err != io.ErrUnexpectedEOF || len(r.buf) > maxBuffer {
+			t.Errorf("%d bytes: %v, with a buffer of %d", n, err, len(r.buf))
+		}
+	}
+}
