@@ -207,7 +207,7 @@ func (c *client) submit(v *volume.Op, reader bool) *op {
 	c.live = append(c.live, o)
 	switch o.Kind {
 	case volume.OpRead:
-		o.Data = make([]byte, o.Len)
+		o.Data, o.Exchange = make([]byte, o.Len), o.inv%4 != 0 // as NBD clients do; vhost-user-blk does not
 	case volume.OpWrite:
 		o.Data = make([]byte, o.Len)
 		w.check.write(o)
@@ -232,6 +232,12 @@ func (c *client) done(d volume.Done) {
 	c.live = slices.DeleteFunc(c.live, func(x *op) bool { return x == o })
 	o.over, o.status = true, d.Status
 	c.w.note("client", "answer", func() string { return fmt.Sprintf("%s: %s", o, d.Status) }, uint64(d.Status), o.inv)
+	if o.Exchanged() {
+		kept := slices.Clone(o.Data)
+		clear(o.Data) // its next user may overwrite it
+		o.Release()
+		o.Data = kept
+	}
 	c.w.check.answered(o, d.Status)
 	if o.Kind == volume.OpWrite {
 		for i := range o.Data { // the caller owns the buffer again and may overwrite it

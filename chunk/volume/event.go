@@ -5,6 +5,7 @@ package volume
 import (
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -47,6 +48,9 @@ type Op struct {
 	Off    uint64 // bytes
 	Len    uint64 // bytes
 	Data   []byte // Write: payload. Read: Len bytes to fill
+	// Exchange lets the engine replace the Data of a read by a buffer that holds the result, which saves a copy.
+	// The submitter then finds the result in Data as usual, and calls Release.
+	Exchange bool
 
 	// States, if set, makes a read report allocation status instead of data: one byte per whole
 	// block, BlockData or BlockHole.
@@ -58,16 +62,28 @@ type Op struct {
 	// Slow.Total.
 	Waited time.Duration
 
-	parts    int           // unfinished pieces; > 0 during admission
-	failed   status.Kind   // first failure
-	stored   bool          // a store takes part in the operation and would refuse an older epoch
-	exposed  bool          // it touched a chunk below its minimum of in-sync replicas: a flush precedes the answer
-	answered bool          // already in Out.Done; anything that still refers to it is late
-	passed   bool          // it has had its turn in the backlog and the throttle, and a freeze has held it
-	cost     int           // of a read, in the window
-	whole    *Op           // the operation of which it is a part (long_zeroing.go), or nil
-	next     *Op           // wait queue
-	at       time.Duration // time of submission
+	parts     int           // unfinished pieces; > 0 during admission
+	failed    status.Kind   // first failure
+	stored    bool          // a store takes part in the operation and would refuse an older epoch
+	exposed   bool          // it touched a chunk below its minimum of in-sync replicas: a flush precedes the answer
+	answered  bool          // already in Out.Done; anything that still refers to it is late
+	passed    bool          // it has had its turn in the backlog and the throttle, and a freeze has held it
+	exchanged bool          // Data is from package buffers
+	cost      int           // of a read, in the window
+	whole     *Op           // the operation of which it is a part (long_zeroing.go), or nil
+	next      *Op           // wait queue
+	at        time.Duration // time of submission
+}
+
+// Exchanged reports whether a finished read has replaced its Data. The submitter's own buffer is then unused.
+func (op *Op) Exchanged() bool { return op.exchanged }
+
+// Release recycles the Data of a finished operation if it was exchanged. Nothing may use it afterwards.
+func (op *Op) Release() {
+	if op.exchanged {
+		buffers.Put(op.Data)
+		op.Data, op.exchanged = nil, false
+	}
 }
 
 // Allocation states of a block (Op.States).

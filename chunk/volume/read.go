@@ -159,7 +159,8 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 			e.beginViews(rd, holes)
 			return
 		}
-		if e.readDone(rd, rep.Data, status.OK); rep.Pooled {
+		recycle := rep.Pooled && !rd.exchange(rep.Data)
+		if e.readDone(rd, rep.Data, status.OK); recycle {
 			buffers.Put(rep.Data)
 		}
 		return
@@ -196,6 +197,17 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 		rd.bad |= 1 << pos
 	}
 	e.sendRead(rd)
+}
+
+// exchange gives verified data to the client in place of its own buffer, if it is the whole result. The disk or
+// the network cannot fill the client's buffer itself, because a read that was given up may still complete.
+func (rd *read) exchange(data []byte) bool {
+	op := rd.op
+	if rd.job != nil || !op.Exchange || !rd.piece.aligned() || rd.piece.n != op.Len {
+		return false
+	}
+	op.Data, op.exchanged = data, true
+	return true
 }
 
 // inherits reports whether the holes in the reply to a read are to be filled from origins. If the clone was

@@ -101,5 +101,5 @@ func (r *request) answerPiece() {
 	default:
 		head = nbd.AppendSimple(head, whole.Cookie, 0)
 	}
-	r.headLen, r.data = len(head), r.buf.Bytes[:r.req.Len]
+	r.headLen, r.data = len(head), r.op.Data
 }

@@ -182,7 +182,7 @@ func (r *request) prepare() {
 		r.op.Kind = volume.OpRead
 		r.op.Len = uint64(r.held)
 		r.buf = nbd.GetBuffer(r.held)
-		r.op.Data = r.buf.Bytes[:r.held]
+		r.op.Data, r.op.Exchange = r.buf.Bytes[:r.held], true
 	case nbd.CmdWrite:
 		r.op.Kind = volume.OpWrite
 		r.op.Data = r.buf.Bytes[:r.req.Len]
@@ -313,6 +313,9 @@ func (c *conn) Complete(ds []volume.Done) {
 		if r.failed = d.Status; r.failed != status.OK {
 			c.stats.Erred(r.failed, now)
 			c.s.failed.Add(1)
+		} else if r.op.Exchanged() { // the budget counts one buffer
+			r.buf.Put()
+			r.buf = nil
 		}
 		if r.series != nil {
 			r.answerPiece()
@@ -333,7 +336,7 @@ func (c *conn) Complete(ds []volume.Done) {
 	}
 }
 
-// answer encodes the reply. Data is sent from the request's buffer.
+// answer encodes the reply. Data is sent from the operation's buffer.
 func (r *request) answer(kind status.Kind) {
 	head, cookie := r.head[:0], r.req.Cookie
 	errno, structured := status.NBD(kind), r.c.validator.Structured
@@ -347,9 +350,9 @@ func (r *request) answer(kind status.Kind) {
 	case errno != 0:
 		head = nbd.AppendSimple(head, cookie, errno)
 	case r.req.Type == nbd.CmdRead && structured:
-		head, r.data = nbd.AppendDataHead(head, cookie, r.req.Off, r.req.Len), r.buf.Bytes[:r.req.Len]
+		head, r.data = nbd.AppendDataHead(head, cookie, r.req.Off, r.req.Len), r.op.Data
 	case r.req.Type == nbd.CmdRead:
-		head, r.data = nbd.AppendSimple(head, cookie, 0), r.buf.Bytes[:r.req.Len]
+		head, r.data = nbd.AppendSimple(head, cookie, 0), r.op.Data
 	default:
 		head = nbd.AppendSimple(head, cookie, 0)
 	}
@@ -431,6 +434,7 @@ func (c *conn) release(r *request) {
 	if r.buf != nil {
 		r.buf.Put()
 	}
+	r.op.Release()
 	*r = request{}
 	requests.Put(r)
 }
