@@ -304,7 +304,9 @@ func (p *peer) replies(gen uint64, rs []*wire.Reply) {
 			w.traces = append(w.traces, Line{w.now, p.a.g.name, "reply", fmt.Sprintf("%s from %s: %s %s", r.Kind, p.a.e.Replica(p.replica).Host, r.Status, r.Detail)})
 		}
 	}
-	p.a.step(&volume.Replies{Replica: p.replica, Gen: p.base + gen, Replies: rs})
+	ev := &volume.Replies{Replica: p.replica, Gen: p.base + gen, Replies: rs}
+	p.a.e.Verify(ev)
+	p.a.step(ev)
 }
 
 // localLink is the in-process counterpart of link. Requests are function calls, and replies arrive

@@ -108,6 +108,7 @@ func (h *handler) Lost(why string) {
 func (h *handler) Replies(gen uint64, rs []*wire.Reply) {
 	a := newActions()
 	a.replies = volume.Replies{Replica: h.p.replica, Gen: h.base + gen, Replies: rs}
+	h.p.v.engine.Verify(&a.replies)
 	h.p.v.dispatch(h.p.v.decide(a, &a.replies))
 }
 

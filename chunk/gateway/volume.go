@@ -223,7 +223,7 @@ func (v *Volume) perform(a *actions) {
 	}
 	complete(a.out.Done)
 	a.out.Reset()
-	a.submit.Ops, a.replies.Replies = nil, nil
+	a.submit.Ops, a.replies = nil, volume.Replies{}
 	for i := range a.sends {
 		clear(a.sends[i].reqs)
 		a.sends[i] = outbox{reqs: a.sends[i].reqs[:0]}

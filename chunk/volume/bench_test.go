@@ -69,7 +69,7 @@ func (x *benchEngine) answer() {
 	for i := range x.replies {
 		if rs := x.replies[i]; len(rs) > 0 {
 			x.replies[i] = nil
-			x.step(&Replies{i, 1, rs})
+			x.step(&Replies{Replica: i, Gen: 1, Replies: rs})
 			x.pool = append(x.pool, rs...)
 			x.replies[i] = append(rs[:0], x.replies[i]...)
 		}

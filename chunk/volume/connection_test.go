@@ -22,7 +22,9 @@ func TestStrayReplyAcknowledgesNoWrite(t *testing.T) {
 	r := w.e.replicas[2]
 	w.plainWrite(0, 50)
 	w.until("one reply is missing", func() bool { return len(w.kept) == 1 && len(w.pending) == 0 })
-	reply := func(gen, id uint64) { w.step(&Replies{2, gen, []*wire.Reply{{Kind: wire.Write, ID: id}}}) }
+	reply := func(gen, id uint64) {
+		w.step(&Replies{Replica: 2, Gen: gen, Replies: []*wire.Reply{{Kind: wire.Write, ID: id}}})
+	}
 	for name, stray := range map[string]struct{ gen, id uint64 }{
 		"on an earlier connection":      {r.gen - 1, id},
 		"to an earlier use of the slot": {r.gen, id - 1<<32},

@@ -46,6 +46,7 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // Config describes the volume that an engine attaches, and the engine's timeouts.
@@ -141,6 +142,7 @@ type Engine struct {
 	confirm   confirm // confirms leaseHeld without a lease
 	stuck     []*read // reads that no replica can serve now; bounded by the operations in flight
 	freeReads []*read
+	intact    *wire.Reply // the reply that is being handled, if Verify has passed it
 
 	layers       layers
 	freeze       *freeze // nil: no freeze in progress
@@ -287,6 +289,7 @@ func (e *Engine) Step(now time.Duration, ev Event, out *Out) {
 		}
 	case *Replies:
 		e.replies(ev)
+		e.intact = nil
 	case *CacheCall:
 		e.cacheReply(ev)
 	case *Up:

@@ -185,6 +185,7 @@ type (
 		Replica int
 		Gen     uint64
 		Replies []*wire.Reply
+		intact  []*wire.Reply // some of them, in order; see Verify
 	}
 	// MetaDone answers a MetaCall.
 	MetaDone struct {

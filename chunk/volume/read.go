@@ -288,32 +288,7 @@ func (e *Engine) verified(rd *read, rep *wire.Reply) bool {
 	if e.encrypted(rd.c) {
 		return len(rep.Entries) == int(rd.count) && e.decrypt(rd, rep)
 	}
-	return len(rep.Entries) == int(rd.count) && entriesMatch(e.volume, &rd.req, rep.Entries, rep.Data)
-}
-
-// entriesMatch checks the blocks of a read, one per entry, against the entries' checksums. It uses
-// the requested identity, so a block from another address or from a layer outside the chain does
-// not pass.
-func entriesMatch(vol ids.VolumeID, q *wire.Request, es []wire.Entry, data []byte) bool {
-	for i := range es {
-		b := data[i*ids.BlockSize : (i+1)*ids.BlockSize]
-		en := &es[i]
-		en.Chunk, en.Block = q.Chunk, q.Block+ids.Block(i)
-		if !inChain(q.Layer, q.Chain, en.Layer) {
-			return false
-		}
-		switch en.Kind {
-		case wire.EntryData:
-			if wire.SealedSum(vol, q.Chunk, en.Layer, en.Block, en.Version, b, en.Tag) != en.Sum {
-				return false
-			}
-		case wire.EntryPoison:
-			return false
-		default:
-			clear(b)
-		}
-	}
-	return true
+	return len(rep.Entries) == int(rd.count) && e.replyMatches(&rd.req, rep)
 }
 
 // readDone copies the data to its destination and completes the read.

@@ -215,6 +215,7 @@ func (e *Engine) callFor(copying *chunk, r *replica, q *wire.Request, on func(*w
 func (e *Engine) replies(ev *Replies) {
 	r := e.replicas[ev.Replica]
 	for _, rep := range ev.Replies {
+		e.intact = ev.takeIntact(rep)
 		i := uint32(rep.ID)
 		if r.gen != ev.Gen || !r.up || e.state == Ended || int(i) >= len(r.slots) || !r.slots[i].used || r.slots[i].tag != uint32(rep.ID>>32) {
 			continue

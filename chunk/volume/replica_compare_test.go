@@ -85,7 +85,7 @@ func (w *world) failDigests() {
 		}
 		rep := w.stores[i].do(q)
 		rep.Status = status.Corrupt
-		w.toEngine(func() { w.step(&Replies{i, w.stores[i].gen, []*wire.Reply{rep}}) })
+		w.toEngine(func() { w.step(&Replies{Replica: i, Gen: w.stores[i].gen, Replies: []*wire.Reply{rep}}) })
 		return true
 	}
 }

@@ -480,7 +480,7 @@ func TestAttachFencesPreviousWriter(t *testing.T) {
 		out = Out{}
 		for _, s := range lateReqs {
 			rep := w.stores[s.Replica].do(s.Req)
-			first.Step(w.now, &Replies{s.Replica, s.Gen, []*wire.Reply{rep}}, &out)
+			first.Step(w.now, &Replies{Replica: s.Replica, Gen: s.Gen, Replies: []*wire.Reply{rep}}, &out)
 		}
 		if len(out.Done) != 1 || out.Done[0].Status != status.Fenced || first.State() != Ended {
 			w.fail("the first gateway is %v and answered %v", first.State(), out.Done)

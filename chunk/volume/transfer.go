@@ -239,8 +239,7 @@ func (e *Engine) fetch(t *transfer, run []wire.Entry, try int, awaited *failure)
 // complete reports whether a source's reply contains every block, with a valid checksum and a
 // version no older than listed.
 func (e *Engine) complete(q *wire.Request, run []wire.Entry, rep *wire.Reply) bool {
-	if len(rep.Entries) != len(run) || len(rep.Data) != len(run)*ids.BlockSize ||
-		!entriesMatch(e.volume, q, rep.Entries, rep.Data) {
+	if len(rep.Entries) != len(run) || len(rep.Data) != len(run)*ids.BlockSize || !e.replyMatches(q, rep) {
 		return false
 	}
 	for i := range run {

@@ -250,7 +250,7 @@ func (w *world) send(s Send) {
 		}
 		w.toEngine(func() {
 			if life == w.life {
-				w.step(&Replies{i, s.Gen, []*wire.Reply{rep}})
+				w.step(&Replies{Replica: i, Gen: s.Gen, Replies: []*wire.Reply{rep}})
 			}
 		})
 	}
