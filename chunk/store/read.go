@@ -16,7 +16,7 @@ import (
 //  1. read, with the lock held, looks up each block in the first layer of the chain that has
 //     it, and pins the segments. If a block is not on disk yet, the read waits for its group.
 //  2. startRead, without the lock, copies what is in memory (read_cache.go). For the rest, it issues one
-//     disk read per contiguous run, into the read's own buffer.
+//     disk read per contiguous run, or per group of nearby ones (read_runs.go), into the read's own buffer.
 //  3. finishRead verifies every block against its checksum before replying.
 
 // read is a read request in progress.
@@ -257,34 +257,23 @@ func (s *Store) startRead(r *read, out *outbox) {
 	asked := r.into && len(r.ents) == 1 // this block is known not to be in memory
 	// A buffered read of a bad block may have failed only for a neighbouring block.
 	direct := s.cfg.Cache != nil || r.flags&wire.FlagDirect != 0 || r.attempt == knownBad
-	prompt := r.flags&wire.FlagDirect == 0
 	r.into, r.buf = false, buffers.Get(len(r.ents)*blockBytes)
-	ops := make([]*disk.Op, 0, len(r.few))
+	runs := make([]diskRun, 0, len(r.few))
 	eachRun(r.ents, r.buf, func(i int, off int64, b []byte) bool {
 		n := 0
 		if !asked {
 			n = r.fromMemory(i, off, b)
 		}
 		if n < len(b) {
-			ops = append(ops, r.newRun(disk.Op{Kind: disk.Read, Direct: direct, Prompt: prompt, Off: off + int64(n)}, b[n:]))
+			runs = append(runs, diskRun{off + int64(n), b[n:], s.segOf(r.ents[i].loc)})
 		}
 		return true
 	})
-	if len(ops) == 0 {
+	if len(runs) == 0 {
 		s.finishRead(r, false, out)
 		return
 	}
-	r.submit(ops)
-}
-
-// newRun returns op as a read into b, which is one of r's runs.
-func (r *read) newRun(op disk.Op, b []byte) *disk.Op {
-	run := &struct { // one allocation
-		disk.Op
-		bufs [1][]byte
-	}{op, [1][]byte{b}}
-	run.Bufs, run.Done = run.bufs[:], func(err error) { r.gotRun(run.Burst, err) }
-	return &run.Op
+	r.readRuns(runs, direct)
 }
 
 func (r *read) submit(ops []*disk.Op) {
