@@ -102,9 +102,31 @@ func (d *faultyDisk) complete(op *disk.Op, life int, in time.Duration) {
 			return
 		}
 		d.pending = slices.DeleteFunc(d.pending, func(o *disk.Op) bool { return o == op })
-		op.Done(d.finish(op))
+		if op.Prompt {
+			d.completeBurst(op)
+		} else {
+			op.Done(d.finish(op))
+		}
 		d.node.probeCheckpoint()
 	})
+}
+
+// completeBurst completes a client's read. Sometimes the other pending ones complete with it, as in one turn of an
+// event loop, unless the disk is slow.
+func (d *faultyDisk) completeBurst(first *disk.Op) {
+	var burst disk.Burst
+	pending := slices.Clone(d.pending)
+	burst.Complete(first, d.finish(first))
+	if d.w.now%2 == 0 && d.slow+d.delay(disk.Read) == 0 {
+		for _, op := range pending {
+			if i := slices.Index(d.pending, op); op.Prompt && i >= 0 {
+				d.pending = slices.Delete(d.pending, i, i+1)
+				d.w.reached["reads complete together"]++
+				burst.Complete(op, d.finish(op))
+			}
+		}
+	}
+	burst.End()
 }
 
 // finish applies op, or injects a pending error or corruption.
