@@ -16,7 +16,7 @@ import (
 //  1. read, with the lock held, looks up each block in the first layer of the chain that has
 //     it, and pins the segments. If a block is not on disk yet, the read waits for its group.
 //  2. startRead, without the lock, copies what is in memory (read_cache.go). For the rest, it issues one
-//     disk read per contiguous run, into the read's own buffer.
+//     disk read per contiguous run, or per group of nearby ones (read_runs.go), into the read's own buffer.
 //  3. finishRead verifies every block against its checksum before replying.
 
 // read is a read request in progress.
@@ -257,24 +257,23 @@ func (s *Store) startRead(r *read, out *outbox) {
 	asked := r.into && len(r.ents) == 1 // this block is known not to be in memory
 	// A buffered read of a bad block may have failed only for a neighbouring block.
 	direct := s.cfg.Cache != nil || r.flags&wire.FlagDirect != 0 || r.attempt == knownBad
-	prompt := r.flags&wire.FlagDirect == 0
 	r.into, r.buf = false, buffers.Get(len(r.ents)*blockBytes)
-	var ops []*disk.Op
+	runs := make([]diskRun, 0, len(r.few))
 	eachRun(r.ents, r.buf, func(i int, off int64, b []byte) bool {
 		n := 0
 		if !asked {
 			n = r.fromMemory(i, off, b)
 		}
 		if n < len(b) {
-			ops = append(ops, &disk.Op{Kind: disk.Read, Direct: direct, Prompt: prompt, Off: off + int64(n), Bufs: [][]byte{b[n:]}, Done: r.gotRun})
+			runs = append(runs, diskRun{off + int64(n), b[n:], s.segOf(r.ents[i].loc)})
 		}
 		return true
 	})
-	if len(ops) == 0 {
+	if len(runs) == 0 {
 		s.finishRead(r, false, out)
 		return
 	}
-	r.submit(ops)
+	r.readRuns(runs, direct)
 }
 
 func (r *read) submit(ops []*disk.Op) {
@@ -293,16 +292,35 @@ func (s *Store) readInto(r *read, out *outbox) bool {
 	return ok
 }
 
-// gotRun completes one of a read's disk operations.
-func (r *read) gotRun(err error) {
+// gotRun completes one of a read's disk operations. The replies of a burst, which may be nil, are delivered together.
+func (r *read) gotRun(b *disk.Burst, err error) {
 	if err != nil {
-		r.failed.Store(&err)
+		failure := err // only a failure is allocated
+		r.failed.Store(&failure)
 	}
-	if r.left.Add(-1) == 0 {
-		var out outbox
-		r.s.finishRead(r, true, &out)
-		out.deliver(r.s)
+	if r.left.Add(-1) > 0 {
+		return
 	}
+	if b == nil {
+		b = new(disk.Burst)
+		defer b.End()
+	}
+	if b.Rest == nil {
+		b.Rest = &burstReplies{r.s, outboxes.Get().(*outbox)}
+	}
+	r.s.finishRead(r, true, b.Rest.(*burstReplies).out)
+}
+
+// burstReplies collects the replies to the reads that a burst has completed.
+type burstReplies struct {
+	s   *Store
+	out *outbox
+}
+
+// Finish delivers them.
+func (b *burstReplies) Finish() {
+	b.out.deliver(b.s)
+	b.out.recycle()
 }
 
 // finishRead verifies the data, and replies or reads it again.

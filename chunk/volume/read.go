@@ -159,7 +159,8 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 			e.beginViews(rd, holes)
 			return
 		}
-		if e.readDone(rd, rep.Data, status.OK); rep.Pooled {
+		recycle := rep.Pooled && !rd.exchange(rep.Data)
+		if e.readDone(rd, rep.Data, status.OK); recycle {
 			buffers.Put(rep.Data)
 		}
 		return
@@ -196,6 +197,17 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 		rd.bad |= 1 << pos
 	}
 	e.sendRead(rd)
+}
+
+// exchange gives verified data to the client in place of its own buffer, if it is the whole result. The disk or
+// the network cannot fill the client's buffer itself, because a read that was given up may still complete.
+func (rd *read) exchange(data []byte) bool {
+	op := rd.op
+	if rd.job != nil || !op.Exchange || !rd.piece.aligned() || rd.piece.n != op.Len {
+		return false
+	}
+	op.Data, op.exchanged = data, true
+	return true
 }
 
 // inherits reports whether the holes in the reply to a read are to be filled from origins. If the clone was
@@ -276,32 +288,7 @@ func (e *Engine) verified(rd *read, rep *wire.Reply) bool {
 	if e.encrypted(rd.c) {
 		return len(rep.Entries) == int(rd.count) && e.decrypt(rd, rep)
 	}
-	return len(rep.Entries) == int(rd.count) && entriesMatch(e.volume, &rd.req, rep.Entries, rep.Data)
-}
-
-// entriesMatch checks the blocks of a read, one per entry, against the entries' checksums. It uses
-// the requested identity, so a block from another address or from a layer outside the chain does
-// not pass.
-func entriesMatch(vol ids.VolumeID, q *wire.Request, es []wire.Entry, data []byte) bool {
-	for i := range es {
-		b := data[i*ids.BlockSize : (i+1)*ids.BlockSize]
-		en := &es[i]
-		en.Chunk, en.Block = q.Chunk, q.Block+ids.Block(i)
-		if !inChain(q.Layer, q.Chain, en.Layer) {
-			return false
-		}
-		switch en.Kind {
-		case wire.EntryData:
-			if wire.SealedSum(vol, q.Chunk, en.Layer, en.Block, en.Version, b, en.Tag) != en.Sum {
-				return false
-			}
-		case wire.EntryPoison:
-			return false
-		default:
-			clear(b)
-		}
-	}
-	return true
+	return len(rep.Entries) == int(rd.count) && e.replyMatches(&rd.req, rep)
 }
 
 // readDone copies the data to its destination and completes the read.
