@@ -32,6 +32,9 @@ func FuzzHeaders(f *testing.F) {
 		if err := o.forecastBzip2(bytes.NewReader(b), bufio.NewReader(bytes.NewReader(b))); err != nil && status.Of(err) != status.Invalid {
 			t.Errorf("the forecast of bzip2 fails: %v", err)
 		}
+		if err := o.mapVHDX(bytes.NewReader(append(make([]byte, vhdxRegions), b...)), 1<<40, func(mapEntry) error { return nil }); err != nil && status.Of(err) != status.Corrupt {
+			t.Errorf("the map of a VHDX image fails: %v", err)
+		}
 		var out bytes.Buffer
 		w, err := xz.WriterConfig{DictCap: 4096, BlockSize: size/3 + 1}.NewWriter(&out)
 		if err := o.countXZBlocks(bufio.NewReader(bytes.NewReader(packed(t, &out, w, err, b)))); err != nil {

@@ -301,7 +301,7 @@ func TestQemuIsConfined(t *testing.T) {
 	}
 	o := newOpener(Source{Path: "over.qcow2", NBD: openExport})
 	_, served := o.serve(t.Context(), image, "qcow2")
-	_, mapped := o.mapData(t.Context(), image, "qcow2")
+	_, mapped := o.mapData(t.Context(), image, "qcow2", 0)
 	if err := errors.Join(served, mapped, image.Close()); err == nil || strings.Count(err.Error(), "Permission denied") != 2 {
 		t.Fatalf("it reads a backing file: %v", err)
 	}

@@ -29,7 +29,7 @@ const (
 
 // mapData returns the pieces of an image's disk that have data, and counts them against the limit of
 // expansion. It also rejects a truncated image, whose missing part QEMU would read as zeros.
-func (o *opener) mapData(ctx context.Context, f *os.File, format string) (data []extent, _ error) {
+func (o *opener) mapData(ctx context.Context, f *os.File, format string, diskBytes int64) (data []extent, _ error) {
 	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil {
 		return nil, err
@@ -50,6 +50,10 @@ func (o *opener) mapData(ctx context.Context, f *os.File, format string) (data [
 		added := to - end
 		data[len(data)-1].length, end = data[len(data)-1].length+added, to
 		return o.expand(added)
+	}
+	if format == "vhdx" {
+		err = o.mapVHDX(f, diskBytes, add)
+		return data, err
 	}
 	err = o.qemuImg(ctx, f, func(parts *json.Decoder) error { // one at a time, because there can be millions
 		_, err := parts.Token()

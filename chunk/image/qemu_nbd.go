@@ -51,7 +51,7 @@ func (o *opener) convert(ctx context.Context, f *os.File, format string) (*conve
 	if c.Size() > sizeMax {
 		err = o.errTooLarge()
 	} else {
-		c.data, err = o.mapData(ctx, f, format)
+		c.data, err = o.mapData(ctx, f, format, int64(c.Size()))
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -44,6 +45,23 @@ func TestConvertedImageHasHolesAndNoTemporaryFile(t *testing.T) {
 		if _, err := img.ReadAt(got, 70<<30); err != nil || !bytes.Equal(got, append(bytes.Repeat([]byte{7}, 4096), 0)) || img.file.Name() != f.at("d."+format) {
 			t.Errorf("%s: other data, or read from %s: %v", format, img.file.Name(), err)
 		}
+	}
+}
+
+// Blocks of 1 MiB come in groups of 4 GiB, between which the table has other entries.
+func TestSparseVHDX(t *testing.T) {
+	f := newFolder(t)
+	f.run(`qemu-img create -q -f vhdx -o block_size=1M d.vhdx 1T; qemu-io -c 'write -qP 7 4095M 2M' -c 'write -qP 7 700G 4K' -c 'write -qP 7 1048575M 1M' d.vhdx`)
+	img, got := f.image(t.Context(), "d.vhdx"), make([]byte, 4096)
+	var pieces []int64
+	for at := img.Data(0); at < img.Size && len(pieces) < 10; at = img.Data(at + 1<<20) {
+		if _, err := img.ReadAt(got, at); err != nil || !bytes.Equal(got, bytes.Repeat([]byte{7}, 4096)) {
+			t.Errorf("other data at %d: %v", at, err)
+		}
+		pieces = append(pieces, at>>20)
+	}
+	if !slices.Equal(pieces, []int64{4095, 4096, 700 << 10, 1<<20 - 1}) {
+		t.Errorf("it has data at MiB %v", pieces)
 	}
 }
 
@@ -132,7 +150,7 @@ func TestConvertedDataCountsAsExpansion(t *testing.T) {
 	for left, want := range map[int64]status.Kind{2 << 20: status.OK, 2<<20 - 1: status.Invalid} {
 		o := newOpener(Source{Path: "d.qcow2"})
 		o.expansion.Store(left)
-		if _, err := o.mapData(t.Context(), img.file, "qcow2"); status.Of(err) != want {
+		if _, err := o.mapData(t.Context(), img.file, "qcow2", img.Size); status.Of(err) != want {
 			t.Errorf("with %d bytes left: %v", left, err)
 		}
 	}

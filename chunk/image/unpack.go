@@ -24,6 +24,21 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// scan reports the progress of a pass over a file that yields nothing, so that its task does not count as stalled.
+func (o *opener) scan(r io.Reader) *bufio.Reader {
+	var unreported int64
+	return bufio.NewReader(&stickyReader{read: func(p []byte) (int, error) {
+		n, err := r.Read(p)
+		if unreported += int64(n); unreported >= scanReportEvery {
+			o.busy(unreported)
+			unreported = 0
+		}
+		return n, err
+	}})
+}
+
+const scanReportEvery = 64 << 20 // bytes
+
 // unpack extracts a compressed file or an archive to a temporary file.
 func (o *opener) unpack(ctx context.Context, f *os.File, form string) (*os.File, error) {
 	fromStart := func() *bufio.Reader {
@@ -41,9 +56,9 @@ func (o *opener) unpack(ctx context.Context, f *os.File, form string) (*os.File,
 	case "gzip":
 		r, err = gzip.NewReader(packed)
 	case "bzip2":
-		r, err = bzip2.NewReader(packed), o.forecastBzip2(f, fromStart())
+		r, err = bzip2.NewReader(packed), o.forecastBzip2(f, o.scan(fromStart()))
 	case "xz":
-		if err = o.countXZBlocks(fromStart()); err == nil {
+		if err = o.countXZBlocks(o.scan(fromStart())); err == nil {
 			r, err = xz.ReaderConfig{DictCap: o.window()}.NewReader(packed)
 		}
 	case "zstd": // a frame of a single segment has no window, so it needs the second option
