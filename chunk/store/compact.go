@@ -29,7 +29,7 @@ const (
 	windowBlocks = 1 + maxRun + 25
 	// stretchBlocks is the least distance between two of a segment's starts.
 	stretchBlocks = 256
-	// maxPostponed limits the extra space that a store takes while it postpones compaction, in blocks.
+	// maxPostponed limits the space beyond narrowBlocks that a store takes while it postpones compaction, in blocks.
 	maxPostponed = 2 << 30 / blockBytes
 )
 
@@ -78,11 +78,11 @@ func (c *compaction) paced() bool {
 	return s.guestsCommit() && s.defrag.quiet > 0 && len(s.waiting) == 0 && s.freeSegments() > reserveWrites
 }
 
-// postponed reports whether compaction should wait until a busy store is quiet. More of the blocks are dead by
+// postponed reports whether compaction should wait until a store's writes pause. More of the blocks are dead by
 // then. The wait is bounded in space, because a thin store takes that from its file system.
 func (c *compaction) postponed() bool {
 	s := c.s
-	if s.defrag.quiet > 0 || s.low() || s.starved || s.freeSegments() < len(s.segs)/4*3 || s.tooManyDrops() {
+	if !s.defrag.writing || s.low() || s.starved || s.freeSegments() < len(s.segs)/4*3 || s.tooManyDrops() {
 		return false
 	}
 	size := uint64(s.super.segBlocks)

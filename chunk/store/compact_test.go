@@ -69,8 +69,14 @@ func TestCompactionWaitsWhileAnEmptyStoreIsBusy(t *testing.T) {
 	if u := load(0, 12); u.CopiedBytes > 0 {
 		t.Errorf("compaction competes with the writes: %+v", u)
 	}
-	if s.wait(5 * time.Second); s.Usage().DebtBytes > testSeg {
-		t.Errorf("compaction does not catch up on a quiet store: %+v", s.Usage())
+	for range 50 {
+		for range 2 * quietRequests {
+			mustOK(t, ask(s.Store, wire.Request{Kind: wire.Read, Volume: 1, Chunk: testChunks + 1, Count: 1}))
+		}
+		s.wait(100 * time.Millisecond)
+	}
+	if s.Usage().DebtBytes > testSeg {
+		t.Errorf("compaction does not catch up on a store that is only read: %+v", s.Usage())
 	}
 	if u := load(12, 120); u.Segments-u.FreeSegments > segments/8 {
 		t.Errorf("a store that stays busy keeps growing: %+v", u)

@@ -42,6 +42,8 @@ type defragmenter struct {
 	pacer     pacer
 	paused    int    // ticks left of pauseTicks
 	quiet     int    // consecutive quiet ticks
+	writing   bool   // the last tick was not quiet, and had writes
+	written   bool   // since the last tick
 	idle      int    // consecutive ticks without a request
 	credit    int64  // blocks that may be moved, ≤ the capacity
 	moved     uint64 // blocks moved since the store was opened
@@ -64,7 +66,7 @@ func (t *defragmenter) noteRequest(q *wire.Request) {
 
 // wrote records n blocks of new data.
 func (t *defragmenter) wrote(s *Store, n uint32) {
-	t.credit = min(t.credit+int64(n), int64(s.capacity))
+	t.credit, t.written = min(t.credit+int64(n), int64(s.capacity)), true
 }
 
 // noteRead lists the chunk of a read that needs many disk reads. Resyncs and backups read data only
@@ -101,6 +103,7 @@ func (t *defragmenter) tick(s *Store, out *outbox) error {
 	if t.quiet++; t.requests > quietRequests {
 		t.quiet = 0
 	}
+	t.writing, t.written = t.written && t.quiet == 0, false
 	if t.idle++; t.requests > 0 {
 		t.idle = 0
 	}

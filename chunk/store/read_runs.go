@@ -39,7 +39,7 @@ func (r *read) readRuns(runs []diskRun, direct bool) {
 	ops := make([]*disk.Op, 0, len(r.few))
 	for len(runs) > 0 {
 		n := 1
-		for combine && n < len(runs) && runs[n].seg == runs[0].seg &&
+		for combine && n < len(runs) && !runs[0].seg.badSpan.Load() && runs[n].seg == runs[0].seg &&
 			runs[n].off-runs[n-1].end() <= maxGapBytes && runs[n].end()-runs[0].off <= maxSpanBytes {
 			n++
 		}
@@ -71,6 +71,7 @@ func (r *read) spanOp(runs []diskRun) *disk.Op {
 	op := r.runOp(diskRun{off: from, b: span}, true)
 	op.Done = func(err error) {
 		if err != nil {
+			runs[0].seg.badSpan.Store(true)
 			r.left.Add(int32(len(runs) - 1))
 			for _, u := range runs {
 				r.s.disk.Submit(r.runOp(u, true))

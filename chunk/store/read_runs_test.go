@@ -56,6 +56,7 @@ func TestNearbyRunsShareADiskRead(t *testing.T) {
 	first := d.offs[0]
 	d.bad = first + blockBytes
 	read("a bad sector between two runs", status.OK, 5)
+	read("that sector again", status.OK, 4)
 	d.bad = first
-	read("a bad sector in a run", status.Corrupt, 5)
+	read("a bad sector in a run", status.Corrupt, 4)
 }

@@ -50,6 +50,7 @@ type segment struct {
 
 	area     *areaUse     // set in the state segIndex
 	pins     atomic.Int32 // reads in flight
+	badSpan  atomic.Bool  // a read of several runs has failed, so the sectors between runs are avoided
 	retry    backoff      // of compaction, if it could not read all of it
 	used     bool         // free, and not discarded since it was written
 	stale    bool         // during recovery: not part of the log, but not empty
@@ -161,6 +162,7 @@ func (s *Store) restockWith(g *segment) (surplus *segment) {
 // freed marks a segment as free and appends it to list.
 func (s *Store) freed(g *segment, list *[]*segment) {
 	g.state, g.gen, g.tail, g.written, g.bitmap, g.starts, g.used = segFree, 0, 0, 0, nil, nil, false
+	g.badSpan.Store(false)
 	*list = append(*list, g)
 	s.compact.blocked = false
 }
