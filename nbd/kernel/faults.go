@@ -41,6 +41,12 @@ func KeepAndReport(ctx context.Context, cfg Config) error {
 	}
 	cfg.Faults = retry.NewSet(cfg.Log)
 	sockets := faultSocketsOf(cfg.RecordDir, cfg.Index)
+	all, _ := filepath.Glob(filepath.Join(cfg.RecordDir, fmt.Sprintf("nbd%d-*.sock", cfg.Index))) // the pattern is valid
+	for _, path := range all {
+		if !strings.HasPrefix(path, string(sockets)) { // of an earlier attachment, whose process was killed
+			_ = os.Remove(path) // nothing reads it
+		}
+	}
 	stop, err := sockets.serve(cfg.Faults)
 	if err != nil { // the device needs this process all the same
 		cfg.Log.Warn("cannot report faults to `cairn device ls`", "err", err)

@@ -6,6 +6,7 @@ package csi
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -31,6 +32,9 @@ const (
 	noteNotGrown   = "FileSystemNotGrown: the file system of volume $name may be smaller than the volume"
 	noteUnreadable = "VolumeUnreadable: the first block of volume $name was unreadable"
 )
+
+// errInLog stands for an error that may quote the names of a user's files. More people can read events than the log.
+var errInLog = errors.New("the driver's log has the details")
 
 // about names the fault of a volume.
 func about(kind string, volume uint64) retry.Work {

@@ -96,7 +96,7 @@ func TestNodeReportsWhatItWorksAround(t *testing.T) {
 	n.detail = "volume v lost its gateway\n"
 	n.mu.Unlock()
 	n.do("unpublish publish")
-	l.expect(0, "volume v lost its gateway", "Node/worker FileSystemNotGrown the file system of volume 7", "FileSystemRemounted", "FIXED")
+	l.expect(0, "volume v lost its gateway", "Node/worker FileSystemNotGrown the file system of volume 7", "FileSystemRemounted", "): the driver's log has the details")
 
 	n.must(os.WriteFile(programs+"/resize2fs", []byte("#!/bin/sh\n"), 0o755))
 	n.mu.Lock()

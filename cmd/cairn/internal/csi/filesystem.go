@@ -136,7 +136,7 @@ func (d *driver) fsck(op *operation, device string) error {
 		return err
 	case exit.ExitCode() > 0 && exit.ExitCode() < 4:
 		d.cfg.Log.Warn("e2fsck has repaired the file system", "volume", op.volume, "output", err)
-		d.faults.Remember(about(noteRepaired, op.volume), err)
+		d.faults.Remember(about(noteRepaired, op.volume), errInLog)
 		return nil
 	case exit.ExitCode() == 4:
 		return errDamaged("ext4", err)

@@ -148,7 +148,7 @@ func (d *driver) start(ctx context.Context, volume uint64, request proto.Message
 		err := work(context.WithoutCancel(ctx), op)
 		if err != nil && ctx.Err() != nil {
 			d.cfg.Log.Warn("an operation failed after its call had ended", "volume", volume, "err", err)
-			d.faults.Remember(about(noteLate, volume), err)
+			d.faults.Remember(about(noteLate, volume), errInLog)
 		}
 		if uerr := op.unlock(); err == nil {
 			err = uerr

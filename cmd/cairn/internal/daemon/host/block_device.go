@@ -36,6 +36,16 @@ type devices struct {
 	ctx  context.Context // of the goroutines that keep them connected; nil before the start and after the stop
 	kept map[string]bool
 	wg   sync.WaitGroup
+
+	faults *retry.Set // that their goroutines work around
+}
+
+// troubles reports the faults of all devices as one, because their kinds are phrases.
+func (d *devices) troubles() []*pb.Retry {
+	if lines := strings.TrimSpace(d.faults.Lines()); lines != "" {
+		return []*pb.Retry{{Kind: "block-device", Why: strings.ReplaceAll(lines, "\n", "; ")}}
+	}
+	return nil
 }
 
 // VolumeDevice implements pb.HostControlServer.
@@ -175,10 +185,13 @@ func (h *Host) keepDevice(volume string, index int) {
 		return
 	}
 	h.devices.kept[volume] = true
+	stopped := retry.Work{Kind: "the device of volume $name is no longer reconnected", Name: volume}
+	h.devices.faults.Remember(stopped, nil)
 	h.devices.wg.Go(func() {
-		err := kernel.Keep(ctx, kernel.Config{URI: h.uri(volume), Index: index, Log: h.log})
+		err := kernel.Keep(ctx, kernel.Config{URI: h.uri(volume), Index: index, Log: h.log, Faults: h.devices.faults})
 		if err != nil && ctx.Err() == nil {
 			h.log.Error("stopped reconnecting a block device", "volume", volume, "err", err)
+			h.devices.faults.Remember(stopped, err)
 		}
 		h.devices.mu.Lock()
 		delete(h.devices.kept, volume)

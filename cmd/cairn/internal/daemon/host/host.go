@@ -144,7 +144,7 @@ func startTimed(ctx context.Context, cfg *config.Host, log *slog.Logger, timing 
 	h.services, h.vault.MayWrap, h.retries = h.vault.Watch(), h.checkClusterKey, retry.NewSet(h.log)
 	h.external.h, h.timing, h.start, h.paceChanged = h, timing, newDiskStart(), make(chan struct{}, 1)
 	h.shutdown.halting, h.shutdown.beginHalt = context.WithCancel(context.Background())
-	h.records = newVolumeRecords(h)
+	h.records, h.devices.faults = newVolumeRecords(h), retry.NewSet(h.log)
 	h.log.Info("starting")
 	defer func() {
 		if err != nil {

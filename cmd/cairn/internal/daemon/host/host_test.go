@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -96,4 +97,21 @@ func callsAreBounded(t *testing.T, addr string) {
 	if _, err := c.HostStatus(ctx, &pb.HostStatusRequest{}); err != nil {
 		t.Errorf("after one has ended: %v", err)
 	}
+}
+
+func TestFaultsOfBlockDevicesAreReported(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	h := s.host(s.config("host-1", 1, s.path("disk")))
+	eventually(t, "the host keeps its devices", func() bool {
+		h.devices.mu.Lock()
+		defer h.devices.mu.Unlock()
+		if h.devices.ctx != nil {
+			h.keepDevice("v", 1<<19) // no such device exists
+		}
+		return h.devices.ctx != nil
+	})
+	eventually(t, "the host reports the device", func() bool {
+		return slices.ContainsFunc(h.failedWork(), func(r *pb.Retry) bool { return r.Kind == "block-device" && strings.Contains(r.Why, "volume v") })
+	})
 }

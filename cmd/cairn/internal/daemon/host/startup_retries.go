@@ -30,7 +30,7 @@ const (
 
 // failedWork lists what the host is retrying or working around, or is about to be unable to do.
 func (h *Host) failedWork() (out []*pb.Retry) {
-	out = slices.Concat(h.goneFiles(), h.goneSocket(), h.expiringCertificate(), h.nbdClientTroubles(), h.slowStores())
+	out = slices.Concat(h.goneFiles(), h.goneSocket(), h.expiringCertificate(), h.nbdClientTroubles(), h.slowStores(), h.devices.troubles())
 	for _, f := range h.retries.Failures() {
 		out = append(out, &pb.Retry{Kind: f.Kind, Name: f.Name, Why: f.Err.Error(), SinceUnixNs: f.Since.UnixNano()})
 	}
