@@ -93,8 +93,10 @@ type Cluster struct {
 	hub   *hub.Hub // nil if the nodes share this process's network
 	disks sick.Rules
 
-	changing  sync.Map // node → the fault that is changing its files
-	addrsUsed atomic.Uint32
+	changing   sync.Map // node → the fault that is changing its files
+	addrsUsed  atomic.Uint32
+	holds      holds
+	forgetting sync.Mutex // held while a metadata node loses data
 
 	mu      sync.Mutex // guards the fields below
 	added   Daemons

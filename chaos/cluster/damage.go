@@ -87,7 +87,7 @@ func (c *Cluster) frozen(ctx context.Context, name string, do func() error) erro
 	if err != nil {
 		return err
 	}
-	if pid != 0 {
+	if pid != 0 && machines.ThreadsRun(pid) { // another fault may have paused it
 		defer machines.Thaw(pid)
 		if err := machines.Freeze(ctx, pid); err != nil {
 			return err

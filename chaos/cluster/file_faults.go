@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"net/netip"
 
@@ -46,7 +47,9 @@ func (c *Cluster) changeFiles(ctx context.Context, a fault.Action, name string) 
 	case fault.DamageIndex:
 		return nil, hitNothing(c.DamageIndexes(lasting, name))
 	case fault.DamageLog:
-		return nil, c.whileDown(name, c.Kill, func() error { return c.DamageLog(name) })
+		return nil, c.whenSpare(ctx, name, func() error {
+			return c.whileDown(name, c.Kill, func() error { return c.DamageLog(name) })
+		})
 	case fault.LateKey:
 		return c.restartWith(name, func() (func() error, error) { return c.HideKey(name, "default") })
 	case fault.Readdress:
@@ -103,14 +106,48 @@ func (c *Cluster) stopped(name string, do func() error) error {
 
 // whileDown ends a node's process with stop, and calls do before the supervisor restarts it.
 func (c *Cluster) whileDown(name string, stop func(name string) error, do func() error) error {
-	if err := c.Hold(name); err != nil {
-		return err
+	release, err := c.holdFor(name)
+	if err != nil {
+		return errors.Join(err, release())
 	}
-	err := stop(name)
-	if err == nil || errors.Is(err, status.NotFound) { // already down
+	if err = stop(name); err == nil || errors.Is(err, status.NotFound) { // already down
 		err = do()
 	}
-	return errors.Join(err, c.Release(name))
+	return errors.Join(err, release())
+}
+
+// whenSpare calls lose, which takes data from a node. For a metadata node it first waits until all have caught up,
+// because Raft cannot survive that a majority forgets an entry.
+func (c *Cluster) whenSpare(ctx context.Context, name string, lose func() error) error {
+	if !isOf(name, fault.KindMeta) {
+		return lose()
+	}
+	c.forgetting.Lock()
+	defer c.forgetting.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, repairMaxWait)
+	defer cancel()
+	var applied uint64 // by any node, when they were first listed
+	err := c.Await(ctx, "all metadata nodes have caught up", func(ctx context.Context) (bool, string, error) {
+		var nodes []struct {
+			Role, State string
+			Applied     uint64
+		}
+		err := c.Query(ctx, &nodes, "meta", "ls")
+		first, ready := applied == 0, err == nil
+		for _, n := range nodes {
+			if first {
+				applied = max(applied, n.Applied)
+			}
+		}
+		for _, n := range nodes {
+			ready = ready && n.Role == "voter" && (n.State == "leader" || n.State == "follower") && n.Applied >= applied
+		}
+		return ready, fmt.Sprintf("%+v", nodes), err
+	})
+	if err != nil {
+		return status.Errorf(status.Unavailable, "%s keeps its data: %v", name, err)
+	}
+	return lose()
 }
 
 func hitNothing(blocks int, err error) error {

@@ -150,7 +150,25 @@ func TestDamageIsFound(t *testing.T) {
 		}
 		succeed(t, errors.Join(f.Kill("host-3"), f.awaitStore(t.Context(), "host-3", store), scrub("host-3")))
 	})
-	f.with(fault.DamageLog, "meta-2", "", func() { f.awaitLog("meta-2", "this metadata node's data is corrupt") })
+	for _, meta := range []string{"meta-2", "meta-3"} { // the second has to wait for the first
+		_, err := f.Break(t.Context(), fault.Action{Do: fault.DamageLog}, meta)
+		succeed(t, err)
+	}
+	f.awaitLog("meta-3", "this metadata node's data is corrupt")
+	succeed(t, machines.Wait{}.Until(t.Context(), "the metadata has survived", func() error { return scrub("host-3") }))
+}
+
+func TestFaultDoesNotEndAnotherHold(t *testing.T) {
+	c := &Cluster{cfg: Config{Dir: t.TempDir()}}
+	file, nothing := filepath.Join(c.run(), "host-1.hold"), func(string) error { return nil }
+	succeed(t, errors.Join(os.Mkdir(c.run(), 0o700), c.Hold("host-1"), c.whileDown("host-1", nothing, func() error { return nil })))
+	if !exists(file) {
+		t.Error("the fault has ended the hold")
+	}
+	succeed(t, c.whileDown("host-1", c.Release, func() error { _, err := os.Stat(file); return err }))
+	if exists(file) {
+		t.Error("the node stays held")
+	}
 }
 
 func TestFailedWritebackFailsTheStore(t *testing.T) {
@@ -271,10 +289,11 @@ func TestHostAddedToRunningClusterHasFaultsOfNetworkClockAndSystemDisk(t *testin
 func TestNeedsOfFaultsAreCheckedBeforeTheRun(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	for line, says := range map[string]string{
-		"damage-log host":        "only to metadata nodes",
-		"damage-log meta":        "at least 3 metadata nodes",
-		"fail-writeback host 1s": "a failed writeback needs the program",
-		"clone host 1s":          "need the program",
+		"damage-log host":         "only to metadata nodes",
+		"damage-log meta":         "at least 3 metadata nodes",
+		"system-rollback meta 1s": "at least 3 metadata nodes",
+		"fail-writeback host 1s":  "a failed writeback needs the program",
+		"clone host 1s":           "need the program",
 	} {
 		script, err := fault.Parse("at 1s " + line)
 		if err == nil {

@@ -106,5 +106,7 @@ func (c *Cluster) rollbackSystem(ctx context.Context, name string) (undo func() 
 	if err != nil {
 		return nil, err
 	}
-	return func() error { return c.rebootWith(name, restore) }, nil
+	return func() error {
+		return c.whenSpare(ctx, name, func() error { return c.rebootWith(name, restore) })
+	}, nil
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/internal/linux"
-	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -27,8 +26,7 @@ func (c *Cluster) takeDown(names ...string) (undo func() error, err error) {
 	for _, name := range names {
 		held = append(held, name, name+"-guard")
 	}
-	undo = func() error { return together.Do(held, c.Release) }
-	if err := together.Do(held, c.Hold); err != nil {
+	if undo, err = c.holdFor(held...); err != nil {
 		return undo, err
 	}
 	return undo, c.KillMachines(names...)

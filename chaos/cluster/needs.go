@@ -54,7 +54,7 @@ func (cfg Config) Check() error {
 			return status.Errorf(status.Invalid, "%q is a fault of a spine: start `cairn net lab up`, and pass its directory with --lab", r)
 		case r.Do == fault.Upgrade && cfg.Other == "":
 			return status.Errorf(status.Invalid, "%q restarts a node with another build: pass its binary with --other, or in Config.Other", r)
-		case r.Do == fault.DamageLog && cfg.Metas == 1:
+		case (r.Do == fault.DamageLog || r.Do == fault.SystemRollback && strings.HasPrefix(r.Target, fault.KindMeta)) && cfg.Metas == 1:
 			return status.Errorf(status.Invalid, "%q would destroy the only copy of the metadata: use at least 3 metadata nodes", r)
 		case r.Do == fault.Cut && namesOthers(r.How) && !slices.ContainsFunc(nodes, func(n string) bool { return isOf(n, r.How) }):
 			return status.Errorf(status.Invalid, "%q: the cluster has no %s", r, r.How)

@@ -58,12 +58,6 @@ func (c *Cluster) Restart(name string) error { return c.nodes().Stop(name, stopM
 // Pause stops a node's process and returns after resuming it, d later.
 func (c *Cluster) Pause(name string, d time.Duration) error { return c.nodes().Pause(name, d) }
 
-// Hold prevents a node from being restarted when it dies.
-func (c *Cluster) Hold(name string) error { return c.nodes().Hold(name) }
-
-// Release ends a Hold.
-func (c *Cluster) Release(name string) error { return c.nodes().Release(name) }
-
 // MetaLeader returns the name of the metadata leader. It returns Unavailable if there is none or
 // the query fails.
 func (c *Cluster) MetaLeader() (string, error) {

@@ -37,6 +37,10 @@ var storeLossFaults = []fault.Verb{fault.Wipe, fault.DeleteDisk, fault.LateDisk,
 // corruptingFaults are those after which a store may report damage.
 var corruptingFaults = append([]fault.Verb{fault.Misread, fault.DamageIndex}, dataLossFaults...)
 
+// damageReports are in the log of a host that has met a fault of corruptingFaults.
+var damageReports = []string{"a replica silently lost blocks", "checksum errors in a store", "a store is damaged", "failed authentication",
+	"index is damaged", "a scrub has found", "it has failed, and its volumes continue"}
+
 // logs records the size of each of the cluster's logs at one time.
 type logs map[string]int64
 
@@ -65,6 +69,18 @@ func (r *rig) handLogs(keep func(string) error) error {
 		fmt.Fprintf(&text, "--- %s\n%s\n", filepath.Base(name), all[max(len(all)-keptLogBytes, 0):])
 	}
 	return keep(text.String())
+}
+
+// showDamage reports whether a host has logged one of damageReports since the sizes were recorded.
+func (at logs) showDamage() bool {
+	for name, from := range at {
+		all, _ := os.ReadFile(name) // judge reports an error
+		text := string(all[min(from, int64(len(all))):])
+		if slices.ContainsFunc(damageReports, func(report string) bool { return strings.Contains(text, report) }) {
+			return true
+		}
+	}
+	return false
 }
 
 // judge checks the lines added to the logs since the sizes were recorded.

@@ -101,10 +101,14 @@ func (r *rig) blackout(ctx context.Context) error {
 	on, err := r.CutPower(ctx, append(r.Names(fault.KindHost), metas...)...)
 	down()
 	ctx = context.WithoutCancel(ctx) // the checks must finish even if the round ends
-	if err = errors.Join(err, c.halt(), together.Do(metas, r.Release)); err == nil {
+	var off []string // until their disks have been checked
+	for _, host := range r.Names(fault.KindHost) {
+		off = append(off, host, host+"-guard")
+	}
+	if err = errors.Join(err, c.halt(), together.Do(off, r.Hold), on()); err == nil {
 		err = r.round.judgeCopies(ctx)
 	}
-	if err = errors.Join(err, on()); err != nil {
+	if err = errors.Join(err, together.Do(off, r.Release)); err != nil {
 		return err
 	}
 	return c.resume(ctx)

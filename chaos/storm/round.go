@@ -87,6 +87,8 @@ type play struct {
 	own     *workload // nil without the load exec
 	fleet   []string  // the VMs of the vms load
 
+	metDamage bool // a host has logged damage during the round
+
 	zeroed atomic.Int64 // number of cold blocks zeroed
 	filled report.Fill  // written only by the fill load until the attack is over
 	looked int          // replicas whose ciphertext was inspected on disk

@@ -124,6 +124,7 @@ func (p *play) judge(ctx context.Context, logs logs) (held map[uint64]check.Valu
 		fmt.Fprintf(p.cfg.Talk, "the replica on %s was not read, so this round has not tested P5: add that host's machine to --machines\n", elsewhere)
 		hosts = nil
 	}
+	p.metDamage = logs.showDamage()
 	p.credit(len(hosts))
 	return held, nil
 }
@@ -222,7 +223,11 @@ func (p *play) credit(hosts int) {
 	add("P4", int(p.probed.Load()), "epochs in which the protocol guarantees of stores and metadata were checked")
 	add("P9", len(p.fleet), "VMs migrated, stopped and started, with no stray instance left on a host")
 	add("P5", hosts, "hosts on which all test blocks were read and compared")
-	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Unreadable, fault.Misread, fault.Corrupt, fault.DamageIndex, fault.FailWriteback), "disk corruptions and errors, with all stores scrubbed afterwards")
+	diskFaults := sum(fault.Fail, fault.Unreadable)
+	if p.metDamage { // these may hit nothing that is ever read
+		diskFaults += sum(fault.Flip, fault.Forget, fault.Misplace, fault.Misread, fault.Corrupt, fault.DamageIndex, fault.FailWriteback)
+	}
+	add("P6", diskFaults, "disk corruptions and errors, with all stores scrubbed afterwards")
 	if _, fills := p.sc.Has("fill"); fills || p.rep.Fill != nil {
 		add("P7", underLoad, "faults during which no client saw an error, other than for lack of space")
 	} else {

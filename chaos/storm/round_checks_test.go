@@ -2,6 +2,8 @@ package storm
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -44,7 +46,8 @@ func TestFaultsTestOnlyTheirGuarantees(t *testing.T) {
 		{Do: "unplug", Who: "all"}:                  "P3", // the clients are stopped
 		{Do: "idle", Who: "host-1"}:                 "",
 		{Do: "steal", Who: "host-2"}:                "P4 P7",
-		{Do: "flip", Who: "host-2"}:                 "P6 P7",
+		{Do: "flip", Who: "host-2"}:                 "P7", // no host has met it
+		{Do: "unreadable", Who: "host-2"}:           "P6 P7",
 	} {
 		f := newFakeCluster(t, "")
 		if f.x.Events = []report.Event{e}; e.Note == "" {
@@ -53,6 +56,18 @@ func TestFaultsTestOnlyTheirGuarantees(t *testing.T) {
 		if f.credit(0); f.kept() != want {
 			t.Errorf("after %+v, the report keeps %q, want %q", e, f.kept(), want)
 		}
+	}
+}
+
+func TestCorruptionCountsOnceAHostHasMetIt(t *testing.T) {
+	f, log := newFakeCluster(t, ""), filepath.Join(t.TempDir(), "host-2.log")
+	const line = "WARN checksum errors in a store\n"
+	if f.must(os.WriteFile(log, []byte(line), 0o600)); (logs{log: int64(len(line))}).showDamage() {
+		t.Error("the damage of an earlier round counts")
+	}
+	f.x.Events, f.x.Faults, f.metDamage = []report.Event{{Do: "flip", Who: "host-2"}}, 1, logs{log: 0}.showDamage()
+	if f.credit(0); f.kept() != "P6 P7" {
+		t.Errorf("the report keeps %q", f.kept())
 	}
 }
 

@@ -19,7 +19,7 @@ const freezeAttempt = time.Second
 // Freeze stops a process, and returns when none of its threads runs.
 func Freeze(ctx context.Context, pid int) error {
 	signal := func(s syscall.Signal) { _ = syscall.Kill(pid, s) } // one that has exited has no threads
-	if err := stopThreads(ctx, signal, func() bool { return threadsRun(pid) }); err != nil {
+	if err := stopThreads(ctx, signal, func() bool { return ThreadsRun(pid) }); err != nil {
 		return fmt.Errorf("stop the threads of process %d: %w", pid, err)
 	}
 	return nil
@@ -41,7 +41,8 @@ func stopThreads(ctx context.Context, signal func(syscall.Signal), running func(
 	})
 }
 
-func threadsRun(pid int) bool {
+// ThreadsRun reports whether a process has a thread that is neither stopped nor dead.
+func ThreadsRun(pid int) bool {
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid)) // the pattern is valid
 	return slices.ContainsFunc(threads, func(stat string) bool {
 		b, err := os.ReadFile(stat)
