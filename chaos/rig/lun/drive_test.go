@@ -1,6 +1,6 @@
 // This file provides a loop device whose faults lie below the kernel's block layer.
 
-package lun
+package lun_test
 
 import (
 	"context"

@@ -1,6 +1,6 @@
 // This file tests what disk.File promises about durability, on a drive that loses power.
 
-package lun
+package lun_test
 
 import (
 	"bytes"

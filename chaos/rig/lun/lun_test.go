@@ -1,4 +1,4 @@
-package lun
+package lun_test
 
 import (
 	"bytes"
@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/lun"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
@@ -23,10 +24,10 @@ func must(t *testing.T, errs ...error) {
 	}
 }
 
-func newLUN(t *testing.T) *LUN {
+func newLUN(t *testing.T) *lun.LUN {
 	testenv.Root(t)
 	testenv.Programs(t, "mkfs.ext4", "mount", "fallocate", "/dev/loop-control")
-	l, err := New(t.TempDir(), 256<<20)
+	l, err := lun.New(t.TempDir(), 256<<20)
 	if errors.Is(err, os.ErrPermission) {
 		testenv.Missing(t, "permission to mount file systems (%v)", err)
 	}
@@ -98,7 +99,7 @@ func testFailedSync(t *testing.T, staged bool) {
 	}
 	must(t, l.Free())
 	restart()
-	must(t, ask(wire.Request{Kind: wire.Flush}).Err(), DropCache(path))
+	must(t, ask(wire.Request{Kind: wire.Flush}).Err(), lun.DropCache(path))
 	if got := ask(wire.Request{Kind: wire.Read, Chunk: 1, Count: blocks}); !bytes.Equal(got.Data, write.Data) {
 		t.Errorf("flushed blocks are not on the disk: %v", got.Err())
 	}
@@ -125,7 +126,7 @@ func TestReloadDropsCacheAfterFailedSync(t *testing.T) {
 		t.Fatal("the file shows data that is not on the disk")
 	}
 	_, err = f.WriteAt(data, 0)
-	if must(t, err, f.Sync(), f.Close(), DropCache(path)); !isThere() {
+	if must(t, err, f.Sync(), f.Close(), lun.DropCache(path)); !isThere() {
 		t.Error("what was written again is not on the disk")
 	}
 }

@@ -1,6 +1,6 @@
 // This file tests a store as a host opens it, with its staging area and its side files, on a sick drive.
 
-package lun
+package lun_test
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/lun"
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -144,7 +145,7 @@ func TestStoreOutlastsReadErrors(t *testing.T) {
 		h := newHost(t, d)
 		h.commit()
 		h.powerCycle()
-		must(t, DropCache(d.path()))
+		must(t, lun.DropCache(d.path()))
 		end := d.failReads()
 		if r := h.read(0); r.Status == status.OK {
 			t.Error("a read succeeded on an unreadable drive")
@@ -154,7 +155,7 @@ func TestStoreOutlastsReadErrors(t *testing.T) {
 
 		s := h.store
 		h.store = nil
-		must(t, s.Close(), DropCache(d.path()))
+		must(t, s.Close(), lun.DropCache(d.path()))
 		end = d.failReads()
 		if s, err := mount.Open(h.cfg, h.id); err == nil {
 			t.Fatalf("the store opened on an unreadable drive; closing it: %v", s.Close())

@@ -1,6 +1,6 @@
 // This file tests a host process that is killed while its drive hangs.
 
-package lun
+package lun_test
 
 import (
 	"bytes"
