@@ -129,8 +129,11 @@ func (t *defragmenter) active(s *Store) bool {
 }
 
 // defersCompaction reports whether non-urgent compaction should wait, because defragmentation moves the
-// same blocks, and in order. On a busy store, compaction has to keep up with the writes.
-func (t *defragmenter) defersCompaction(s *Store) bool { return t.quiet >= quietTicks && t.active(s) }
+// same blocks, and in order. On a store that is busy with writes, compaction has to keep up with them.
+func (t *defragmenter) defersCompaction(s *Store) bool {
+	onlyReads := t.quiet == 0 && !t.writing
+	return (t.quiet >= quietTicks || onlyReads) && t.active(s)
+}
 
 // may reports whether the next window may be read now.
 func (t *defragmenter) may(s *Store) bool {
