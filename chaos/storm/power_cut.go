@@ -101,7 +101,7 @@ func (r *rig) blackout(ctx context.Context) error {
 	on, err := r.CutPower(ctx, append(r.Names(fault.KindHost), metas...)...)
 	down()
 	ctx = context.WithoutCancel(ctx) // the checks must finish even if the round ends
-	var off []string // until their disks have been checked
+	var off []string                 // until their disks have been checked
 	for _, host := range r.Names(fault.KindHost) {
 		off = append(off, host, host+"-guard")
 	}

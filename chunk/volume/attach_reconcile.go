@@ -206,9 +206,10 @@ func (e *Engine) compareListed(id ids.ChunkID, among []*cursor) {
 	}
 	for !slices.ContainsFunc(among, func(u *cursor) bool { return len(u.entries) == 0 || u.entries[0].Chunk != id }) {
 		var has [maxReplicas]wire.Entry
-		best := firstRange(among)
+		blocks := firstRange(among)
+		best := blocks
 		for _, u := range among {
-			en := u.take(best)
+			en := u.take(blocks)
 			if pos := slices.Index(c.members(), u.r); pos >= 0 {
 				has[pos] = en
 			}
