@@ -148,6 +148,8 @@ func TestStuckStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
 	p.want(t, "up 1")
 	q.want(t, "up 1")
 	write(t, good, p, 1, healthy.id, 0, 1)
+	bad.Send(1, []*wire.Request{{Kind: wire.Merge, ID: 99, Store: stuck.id}}) // it never ends, and holds nothing up
+	stuck.next(t)
 	for gen := range uint64(3) {
 		var replied sync.WaitGroup
 		replied.Add(1)

@@ -36,7 +36,8 @@ type lane struct {
 	// guarded by conn.mu
 	used   int           // cost of the outstanding requests, of all its channels
 	moved  time.Duration // the last reply, or the admission that ended an idle time; since the server's start
-	ending *wire.Reply   // ends the last channel whose requests were dropped; sent when used reaches 0
+	ending *wire.Reply   // ends the last channel whose requests were dropped; sent when brief reaches 0
+	brief  int           // outstanding requests other than merges, which may wait for any time
 }
 
 // channelSink receives the replies for a channel. Stores tell connections apart by comparing their sinks.
@@ -49,11 +50,12 @@ var _ wire.Sink = channelSink{}
 
 // slot is one outstanding request.
 type slot struct {
-	id   uint64 // the client's request ID
-	lane *lane
-	cost int           // > 0 ⇔ outstanding
-	at   time.Duration // time of admission, since the server's start
-	tag  uint32        // distinguishes this use of the slot from earlier ones
+	id    uint64 // the client's request ID
+	lane  *lane
+	cost  int           // > 0 ⇔ outstanding
+	at    time.Duration // time of admission, since the server's start
+	brief bool          // see lane.brief
+	tag   uint32        // distinguishes this use of the slot from earlier ones
 }
 
 // selectLane makes the store and the channel of a request the destination of the batch.
@@ -97,7 +99,7 @@ func (c *conn) admit(l *lane, q *wire.Request) (admitted bool, err error) {
 func (c *conn) tryAdmit(l *lane, q *wire.Request, cost int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.fits(l, cost) {
+	if !c.fits(l, q, cost) {
 		return false
 	}
 	c.slot(l, q, cost)
@@ -107,13 +109,14 @@ func (c *conn) tryAdmit(l *lane, q *wire.Request, cost int) bool {
 func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.why == nil && !c.fits(l, cost) {
+	for c.why == nil && !c.fits(l, q, cost) {
 		if !c.channels {
 			c.freed.Wait()
-		} else if time.Since(c.s.start)-l.moved >= lookEvery && !c.keepWaiting(l) && l.used > 0 {
+		} else if time.Since(c.s.start)-l.moved >= lookEvery && !c.keepWaiting(l) && !c.fits(l, q, cost) {
 			l.ending = &wire.Reply{Kind: wire.Hello, ID: q.ID, Status: status.Unavailable, Detail: errStuck.Error()}
+			c.endIfAnswered(l)
 			return errStuck
-		} else if c.why == nil && !c.fits(l, cost) {
+		} else if c.why == nil && !c.fits(l, q, cost) {
 			c.awaitReply(lookEvery)
 		}
 	}
@@ -123,6 +126,14 @@ func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
 	c.now = time.Since(c.s.start) // the wait is not this request's time at its store
 	c.slot(l, q, cost)
 	return nil
+}
+
+// endIfAnswered ends a channel whose requests were dropped, once that is due. The caller holds c.mu.
+func (c *conn) endIfAnswered(l *lane) {
+	if l.brief == 0 && l.ending != nil {
+		c.out.Replies(l.ending)
+		l.ending = nil
+	}
 }
 
 // keepWaiting reports whether a silent store is only busy. If so, it stands in for the replies to the client's
@@ -168,7 +179,10 @@ func (c *conn) slot(l *lane, q *wire.Request, cost int) {
 		c.slots = append(c.slots, slot{})
 	}
 	tag := c.slots[i].tag + 1
-	c.slots[i] = slot{q.ID, l, cost, c.now, tag}
+	c.slots[i] = slot{q.ID, l, cost, c.now, q.Kind != wire.Merge, tag}
+	if c.slots[i].brief {
+		l.brief++
+	}
 	if l.used == 0 {
 		l.moved = max(l.moved, c.now)
 	}
@@ -195,10 +209,10 @@ func (c *conn) Replies(rs []*wire.Reply) {
 		c.s.used.Add(-int64(s.cost))
 		r.ID, r.Took = s.id, uint64((now - s.at).Microseconds()) // time in the store's queue and disk
 		c.out.Replies(r)
-		if l := s.lane; l.used == 0 && l.ending != nil {
-			c.out.Replies(l.ending)
-			l.ending = nil
+		if s.brief {
+			s.lane.brief--
 		}
+		c.endIfAnswered(s.lane)
 	}
 	c.freed.Signal()
 	c.mu.Unlock()

@@ -1,6 +1,9 @@
 package server
 
-import "github.com/cairnstore/cairn/proto/status"
+import (
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
 
 // Limits on the resources that all connections together, and those of one host, can take.
 const (
@@ -28,9 +31,10 @@ func (s *Server) share(c *conn) error {
 	return nil
 }
 
-// fits reports whether another request may be admitted. One request for each store is always allowed,
-// and its reply wakes the waiting reader. With channels, the client keeps their windows: a store may still
+// fits reports whether another request may be admitted. One request for each store is always allowed, beside
+// its merges, and its reply wakes the waiting reader. With channels, the client keeps their windows: a store may still
 // hold the requests of one that it has closed. The caller holds c.mu.
-func (c *conn) fits(l *lane, cost int) bool {
-	return l.used == 0 || (c.channels || l.used+cost <= c.s.cfg.WindowBytes) && c.s.used.Load()+int64(cost) <= c.s.cfg.AllBytes
+func (c *conn) fits(l *lane, q *wire.Request, cost int) bool {
+	alone := l.used == 0 || l.brief == 0 && q.Kind != wire.Merge
+	return alone || (c.channels || l.used+cost <= c.s.cfg.WindowBytes) && c.s.used.Load()+int64(cost) <= c.s.cfg.AllBytes
 }
