@@ -47,6 +47,7 @@ type defragmenter struct {
 	idle      int    // consecutive ticks without a request
 	credit    int64  // blocks that may be moved, ≤ the capacity
 	moved     uint64 // blocks moved since the store was opened
+	fruitless int    // ticks in which it was active since it last moved one
 	budget    int    // blocks that may be read before the next tick
 	c         *chunk // the chunk being processed
 	at        uint32 // its next block to examine
@@ -103,6 +104,9 @@ func (t *defragmenter) tick(s *Store, out *outbox) error {
 	if t.quiet++; t.requests > quietRequests {
 		t.quiet = 0
 	}
+	if t.active(s) {
+		t.fruitless = min(t.fruitless+1, quietTicks)
+	}
 	t.writing, t.written = t.written && t.quiet == 0, false
 	if t.idle++; t.requests > 0 {
 		t.idle = 0
@@ -131,7 +135,7 @@ func (t *defragmenter) active(s *Store) bool {
 // defersCompaction reports whether non-urgent compaction should wait, because defragmentation moves the
 // same blocks, and in order. On a store that is busy with writes, compaction has to keep up with them.
 func (t *defragmenter) defersCompaction(s *Store) bool {
-	onlyReads := t.quiet == 0 && !t.writing
+	onlyReads := t.quiet == 0 && !t.writing && t.fruitless < quietTicks // reads can list chunks for ever that are not worth it
 	return (t.quiet >= quietTicks || onlyReads) && t.active(s)
 }
 
@@ -281,7 +285,7 @@ func (t *defragmenter) copy(s *Store) error {
 				return err
 			}
 			s.copied, t.moved = s.copied+uint64(n), t.moved+uint64(n)
-			t.credit -= int64(n)
+			t.credit, t.fruitless = t.credit-int64(n), 0
 		}
 		i += max(n, 1)
 	}
