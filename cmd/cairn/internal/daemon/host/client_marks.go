@@ -6,6 +6,7 @@ package host
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -26,6 +27,8 @@ type clientMarks struct {
 	h      *Host
 	wanted atomic.Pointer[chan struct{}] // closed when a mark that begins from now on has been answered
 	wake   chan struct{}                 // capacity 1
+
+	unvouched sync.Once // a store that is refused tries again, which must not undo --forget-clients
 
 	// These belong to the sender, and are the fields of pb.MarkClients.
 	known    uint64

@@ -284,7 +284,7 @@ func (h *Host) enroll(ctx context.Context, s *hostStore, uuid string) error {
 	}
 	err := registerStores(ctx, h.meta, h.restores, h.cfg.Name, []*hostStore{s}, h.log)
 	if err == errBeforeFinish && h.marks != nil { // such metadata has no marks of clients
-		h.bindings.Lose()
+		h.marks.unvouched.Do(h.bindings.Lose)
 	}
 	return err
 }
