@@ -81,10 +81,10 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		cancel(err) // undo the lasting faults now
 	}
-	r.pauses.Wait()
-	for name := range r.held {
+	for name := range r.held { // first, because the end of another fault may need that process
 		err = errors.Join(err, r.Cluster.Release(name))
 	}
+	r.pauses.Wait()
 	select {
 	case perr := <-r.failed:
 		return errors.Join(perr, err)

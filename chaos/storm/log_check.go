@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/storm/report"
@@ -40,6 +41,9 @@ var corruptingFaults = append([]fault.Verb{fault.Misread, fault.DamageIndex}, da
 // damageReports are in the log of a host that has met a fault of corruptingFaults.
 var damageReports = []string{"a replica silently lost blocks", "checksum errors in a store", "a store is damaged", "failed authentication",
 	"index is damaged", "a scrub has found", "it has failed, and its volumes continue"}
+
+// damageLogWait is how long a host may take to log what a scrub has found.
+const damageLogWait = 3 * time.Second
 
 // logs records the size of each of the cluster's logs at one time.
 type logs map[string]int64

@@ -14,6 +14,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/rig/traffic"
 	"github.com/cairnstore/cairn/chaos/storm/report"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // rest waits until every replica has resynced, and lets the load continue for a while.
@@ -124,7 +125,9 @@ func (p *play) judge(ctx context.Context, logs logs) (held map[uint64]check.Valu
 		fmt.Fprintf(p.cfg.Talk, "the replica on %s was not read, so this round has not tested P5: add that host's machine to --machines\n", elsewhere)
 		hosts = nil
 	}
-	p.metDamage = logs.showDamage()
+	if p.metDamage = logs.showDamage(); !p.metDamage && p.sc.Does(corruptingFaults...) && linux.Sleep(ctx, damageLogWait) == nil {
+		p.metDamage = logs.showDamage()
+	}
 	p.credit(len(hosts))
 	return held, nil
 }
