@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chunk/blockcache"
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -286,6 +287,27 @@ func failedGrowthCalls(t *testing.T) (sites []string) {
 	}
 }
 
+// failedSpan fails a disk read for several runs, and the sector of the first. It returns the site of that read.
+func failedSpan(t *testing.T) string {
+	d := &tracer{Mem: formatMem(t), hidden: true}
+	cache, err := blockcache.New(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := Open(Config{Disk: d, BootID: testBoot, Cache: cache})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, b := range []ids.Block{1, 0} {
+		mustOK(t, ask(s, put(1, b, 1, ids.Version(1+i), 1)))
+	}
+	d.fail = d.n + 1
+	if r := ask(s, wire.Request{Kind: wire.Read, Volume: 1, Chunk: 1, Count: 2}); r.Status != status.Corrupt {
+		t.Fatalf("%s failed, and the read ends with %v", d.failed, r.Status)
+	}
+	return d.failed
+}
+
 // writeWithoutSteps is play without compaction and checkpoints.
 func (p *player) writeWithoutSteps(n int) {
 	for range n {
@@ -354,6 +376,7 @@ func TestEveryIOFailureIsHandled(t *testing.T) {
 		failed[d.failed]++
 	}
 	failed[failedPeek(t)]++
+	failed[failedSpan(t)]++
 	for _, site := range slices.Concat(failedLabelCalls(t), failedGrowthCalls(t), failedRebuildCalls(t)) {
 		failed[site]++
 	}
