@@ -21,6 +21,9 @@ const (
 	// pauseWithin bounds a wait for one sick store. A request may wait for another, and each of them for
 	// a store that is only just fast enough to stay.
 	pauseWithin = 5 * time.Second
+	// doubtLasts is how long a replica that has lost power does not count as working. If another is missing too, the
+	// engine waits that long before it goes below the minimum of in-sync replicas.
+	doubtLasts = 10 * time.Second
 	// reportWithin is the longest wait that the volume's health may conceal.
 	reportWithin = 12 * time.Second
 )
@@ -112,7 +115,8 @@ func (s *sickRun) redundant() bool {
 		return false
 	}
 	well := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool {
-		return !n.up() || !n.disk.sound() || slices.ContainsFunc(w.faults.ballasts, func(b *ballast) bool { return b.n == n && !b.over })
+		inDoubt := n.cutAt > 0 && w.now-n.cutAt < doubtLasts
+		return inDoubt || !n.up() || !n.disk.sound() || slices.ContainsFunc(w.faults.ballasts, func(b *ballast) bool { return b.n == n && !b.over })
 	})
 	if len(well) < len(w.nodes)-1 {
 		return false

@@ -46,6 +46,7 @@ type node struct {
 	failedUntil time.Duration // restart time after the last disk failure
 	lostAt      uint64        // logical time of the last power loss; 0 if it holds all writes it accepted
 	darkSince   time.Duration // when it last could respond, if it is down
+	cutAt       time.Duration // when it last lost power
 	rots        bool          // the disk was corrupted since the store was opened
 	gone        bool          // the disk was lost, and the store has not resynced yet
 	ruined      bool          // the disk or its machine has failed permanently
@@ -295,7 +296,7 @@ func (n *node) powerLoss(keep int) {
 		n.stop(min(keep, 99))
 		n.boot++
 	}
-	n.lostAt, n.darkSince = n.w.tick(), n.w.now
+	n.lostAt, n.darkSince, n.cutAt = n.w.tick(), n.w.now, n.w.now
 	n.w.powerLost()
 }
 
