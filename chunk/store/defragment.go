@@ -135,7 +135,7 @@ func (t *defragmenter) active(s *Store) bool {
 // defersCompaction reports whether non-urgent compaction should wait, because defragmentation moves the
 // same blocks, and in order. On a store that is busy with writes, compaction has to keep up with them.
 func (t *defragmenter) defersCompaction(s *Store) bool {
-	onlyReads := t.quiet == 0 && !t.writing && t.fruitless < quietTicks // reads can list chunks for ever that are not worth it
+	onlyReads := t.quiet == 0 && !t.writing && t.fruitless < quietTicks // reads may keep listing chunks that need no move
 	return (t.quiet >= quietTicks || onlyReads) && t.active(s)
 }
 

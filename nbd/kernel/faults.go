@@ -1,6 +1,6 @@
 // This file passes the faults of a Keep that has a process of its own to other processes.
 //
-// Each such process listens on a socket, and sends its faults to whoever connects. The socket stays
+// Each such process listens on a socket, and sends its faults to each client. The socket stays
 // until the device is detached, so one that does not answer shows that the process has ended too soon.
 
 package kernel
@@ -77,7 +77,7 @@ func (s faultSockets) serve(faults *retry.Set) (stop func(detached bool) error, 
 				continue
 			}
 			_, _ = io.WriteString(c, faults.Lines()) // it fits the socket's buffer, and the reader may have left
-			_ = c.Close()
+			_ = c.Close()                            // the client reports an incomplete exchange
 		}
 	}()
 	return func(detached bool) error {
