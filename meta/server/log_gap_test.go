@@ -33,19 +33,26 @@ func TestLogGapBeforeSnapshotIsHarmless(t *testing.T) {
 	hostUp(t, ctx, c, 1)
 	away := (tr.leader() + 1) % 3
 	other := (away + 1) % 3
-	stopped := tr.nodes[away].raft.Load()
-	tr.stop(away)
-	last := stopped.LastIndex()
-	for i := 0; ; i++ {
-		must(t, ctx, c, create(fmt.Sprintf("v%d", i)))
-		if first, err := tr.nodes[tr.leader()].bolt.FirstIndex(); err != nil {
+	begins := func(node int) uint64 {
+		first, err := tr.nodes[node].bolt.FirstIndex()
+		if err != nil {
 			t.Fatal(err)
-		} else if first > last+1 {
-			break
 		}
+		return first
 	}
-	tr.start(away)
-	tr.agree()
+	// A new leader with a longer log, or a request that was still under way, can make the snapshot needless.
+	for volumes, installed := 0, false; !installed; {
+		stopped := tr.nodes[away].raft.Load()
+		tr.stop(away)
+		last := stopped.LastIndex()
+		for ; begins(tr.leader()) <= last+1; volumes++ {
+			must(t, ctx, c, create(fmt.Sprintf("v%d", volumes)))
+		}
+		tr.start(away)
+		tr.agree()
+		first := begins(away)
+		installed = first == 0 || first > last+1
+	}
 	for i := range 3 {
 		tr.stop(i)
 	}
