@@ -106,7 +106,11 @@ func (c *Client) recordAll(ctx context.Context, rows []*pb.Volume, names []strin
 		errs := make([]error, len(some))
 		var wg sync.WaitGroup
 		for i, v := range some {
-			wg.Go(func() { errs[i] = c.record(ctx, v, hosts, needed) })
+			wg.Go(func() {
+				if err := c.record(ctx, v, hosts, needed); err != nil {
+					errs[i] = fmt.Errorf("volume %s: %w", v.Name, err)
+				}
+			})
 		}
 		wg.Wait()
 		if err := errors.Join(errs...); err != nil && (needed || status.Of(err) != status.Unavailable) {
@@ -114,6 +118,25 @@ func (c *Client) recordAll(ctx context.Context, rows []*pb.Volume, names []strin
 		}
 	}
 	return nil
+}
+
+// Witness returns once a store can prove that the metadata has been in its current state, or if no store has a volume.
+// It prefers those of one host.
+func (c *Client) Witness(ctx context.Context, prefer string) error {
+	hosts, err := c.Hosts(ctx)
+	if err != nil {
+		return err
+	}
+	anyVolume := &pb.Volume{}
+	for i, h := range hosts {
+		for _, s := range h.Stores {
+			anyVolume.Members = append(anyVolume.Members, &pb.Member{Host: h.Host.Name, Store: s.Store.Id})
+		}
+		if h.Host.Name == prefer {
+			hosts[0], hosts[i] = h, hosts[0]
+		}
+	}
+	return c.record(ctx, anyVolume, hosts, false)
 }
 
 // record returns nil once one member of a volume has its current record, or if none has anything to record. Hosts that
@@ -143,7 +166,7 @@ func (c *Client) record(ctx context.Context, v *pb.Volume, hosts []*pb.HostState
 			case status.Of(err) == status.Unsupported: // release 1.2 writes the record too, but cannot say when
 				unasked = true
 			case status.Of(err) != status.NotFound:
-				failed = fmt.Errorf("volume %s: %w", v.Name, err)
+				failed = err
 			}
 		}
 		if unasked {

@@ -55,6 +55,7 @@ type clientExport struct {
 type bound struct {
 	clientExport
 	Binding ids.Binding `json:"binding"`
+	New     bool        `json:"new,omitempty"` // it is remote, and AwaitSaved has yet to admit it
 
 	// Others is the number of connections beyond the first, open or lost. It is only set in the JSON form.
 	Others int `json:"others,omitempty"`
@@ -186,14 +187,15 @@ func (b *Bindings) update(change func() bool) {
 // open records a connection, and returns the function that records its end.
 func (b *Bindings) open(who clientExport, now ids.Binding, writable, remote bool) (closed func(byClient, wrote bool), err error) {
 	var e *bound
-	var standIn, unsaved bool
+	var standIn, unsaved, returns bool
 	b.update(func() bool {
 		if e = b.all[who]; e == nil {
 			b.makeRoom()
-			e = &bound{clientExport: who, unsaved: true}
+			e = &bound{clientExport: who, New: remote, unsaved: true}
 			b.all[who] = e
 		}
 		was, others := e.Binding, e.others()
+		returns = e.lost > 0
 		standIn = writable && who.Client.PID == 0 && e.lost+e.standIns > 0
 		if who.Client.PID != 0 {
 			e.lost = 0
@@ -216,10 +218,13 @@ func (b *Bindings) open(who clientExport, now ids.Binding, writable, remote bool
 		err = b.Lost() // AwaitSaved may have found that out
 	}
 	if err != nil && unsaved {
-		b.close(e, standIn, true, false)
+		b.close(e, standIn, !returns, false)
 		return nil, err
 	}
-	b.update(func() bool { e.unsaved = false; return false })
+	b.update(func() (changed bool) {
+		changed, e.New, e.unsaved = e.New, false, false
+		return changed
+	})
 	return func(byClient, wrote bool) { b.close(e, standIn, byClient, wrote) }, nil
 }
 
@@ -285,7 +290,7 @@ func (b *Bindings) MarshalJSON() ([]byte, error) {
 	b.mu.Lock()
 	list := make([]bound, 0, len(b.all))
 	for _, e := range b.all {
-		list = append(list, bound{clientExport: e.clientExport, Binding: e.Binding, Others: e.others()})
+		list = append(list, bound{clientExport: e.clientExport, Binding: e.Binding, New: e.New, Others: e.others()})
 	}
 	b.mu.Unlock()
 	return json.Marshal(list)
@@ -300,7 +305,7 @@ func (b *Bindings) UnmarshalJSON(text []byte) error {
 	b.update(func() bool {
 		clear(b.all)
 		for _, e := range list {
-			if e.lost = 1 + e.Others; !e.Client.gone() {
+			if e.lost, e.unsaved = 1+e.Others, e.New; !e.Client.gone() {
 				b.all[e.clientExport] = &e
 			}
 		}

@@ -205,6 +205,15 @@ func TestPatientDoesNotGetAnotherVolume(t *testing.T) {
 	}
 }
 
+func (r *running) wantHangUp(t *testing.T) {
+	t.Helper()
+	nc := greeted(t, raw(t, "tcp", r.tcp))
+	mustWrite(t, nc, nbd.AppendOption(nil, nbd.OptGo, nbd.AppendInfoRequest(nil, "v")))
+	if n, err := nc.Read(make([]byte, 1)); n > 0 || isTimeout(err) {
+		t.Fatalf("the new client is not refused: %v", err)
+	}
+}
+
 func TestOnlyNewClientsNeedTheirBindingSaved(t *testing.T) {
 	var full atomic.Bool
 	s := serve(t, server.Config{Exports: newReused(), Bindings: &server.Bindings{AwaitSaved: func(bool) error {
@@ -219,11 +228,7 @@ func TestOnlyNewClientsNeedTheirBindingSaved(t *testing.T) {
 	full.Store(true)
 	s.wantOpen(t, "unix", nbd.RepAck)
 	for range 2 {
-		nc := greeted(t, raw(t, "tcp", s.tcp))
-		mustWrite(t, nc, nbd.AppendOption(nil, nbd.OptGo, nbd.AppendInfoRequest(nil, "v")))
-		if n, err := nc.Read(make([]byte, 1)); n > 0 || isTimeout(err) {
-			t.Fatalf("the new client is not refused: %v", err)
-		}
+		s.wantHangUp(t)
 	}
 	full.Store(false)
 	s.wantOpen(t, "tcp", nbd.RepAck)
@@ -253,4 +258,27 @@ func TestClientIsNotForgottenForLackOfDescriptors(t *testing.T) {
 	if loaded, err := json.Marshal(after); err != nil || string(loaded) != string(saved) {
 		t.Errorf("loaded %s, %v", loaded, err)
 	}
+}
+
+// A server that crashes while a new client waits leaves it in the record. It must wait again, and keeps its binding.
+func TestWaitingClientIsStillNewAfterARestart(t *testing.T) {
+	var saved atomic.Value
+	x, before := newReused(), &server.Bindings{}
+	before.AwaitSaved = func(bool) error {
+		b, err := json.Marshal(before)
+		saved.Store(b)
+		return err
+	}
+	serve(t, server.Config{Exports: x, Bindings: before}).wantOpen(t, "tcp", nbd.RepAck)
+	after := &server.Bindings{AwaitSaved: func(lasting bool) error {
+		if lasting {
+			return errors.New("there is no quorum")
+		}
+		return nil
+	}}
+	must(t, json.Unmarshal(saved.Load().([]byte), after))
+	s := serve(t, server.Config{Exports: x, Bindings: after})
+	s.wantHangUp(t)
+	x.volume.Add(1)
+	s.wantOpen(t, "tcp", nbd.RepErrPolicy)
 }

@@ -102,7 +102,7 @@ type HostControlClient interface {
 	// UnusedVolume fails if a client is reading or writing a volume attached here.
 	UnusedVolume(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*HostReply, error)
 	// RecordVolume returns once a volume's current record is durable on a store of this host. It returns NOT_FOUND if no
-	// running store has the volume.
+	// running store has the volume. Volume 0 asks for any record that proves the current moment of the metadata.
 	RecordVolume(ctx context.Context, in *RecordVolumeRequest, opts ...grpc.CallOption) (*HostReply, error)
 	// RefreshVolume makes the gateway, and a running VM, pick up a new size now.
 	RefreshVolume(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*HostReply, error)
@@ -931,7 +931,7 @@ type HostControlServer interface {
 	// UnusedVolume fails if a client is reading or writing a volume attached here.
 	UnusedVolume(context.Context, *VolumeRef) (*HostReply, error)
 	// RecordVolume returns once a volume's current record is durable on a store of this host. It returns NOT_FOUND if no
-	// running store has the volume.
+	// running store has the volume. Volume 0 asks for any record that proves the current moment of the metadata.
 	RecordVolume(context.Context, *RecordVolumeRequest) (*HostReply, error)
 	// RefreshVolume makes the gateway, and a running VM, pick up a new size now.
 	RefreshVolume(context.Context, *VolumeRef) (*HostReply, error)

@@ -6,6 +6,7 @@ package host
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,13 +17,9 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// clientMarkWait is how long a new client waits for its mark. Attached volumes must be usable without a
-// quorum, so it is served after that, and the mark follows when it can.
-const clientMarkWait = 2 * time.Second
-
 const clientMarkRetry = 500 * time.Millisecond
 
-// clientMarks sends a host's marks, one at a time. A nil value does nothing.
+// clientMarks sends a host's marks, one at a time. A host that does not listen on TCP has none.
 type clientMarks struct {
 	h      *Host
 	wanted atomic.Pointer[chan struct{}] // closed when a mark that begins from now on has been answered
@@ -66,13 +63,20 @@ func (m *clientMarks) ask() (answered <-chan struct{}) {
 	return answered
 }
 
-func (m *clientMarks) await() {
-	if m == nil {
-		return
-	}
+// await returns once the metadata has a mark for a new client, and a store would notice if the metadata lost that.
+func (m *clientMarks) await(ctx context.Context) error {
 	select {
 	case <-m.ask():
-	case <-time.After(clientMarkWait):
+	case <-ctx.Done():
+		return errors.New("the metadata has not recorded it: see `cairn status`")
+	}
+	for {
+		err := m.h.meta.Witness(ctx, m.h.cfg.Name)
+		if err == nil {
+			return nil
+		} else if linux.Sleep(ctx, clientMarkRetry) != nil {
+			return fmt.Errorf("no store has recorded it (%w): see `cairn status`", err)
+		}
 	}
 }
 

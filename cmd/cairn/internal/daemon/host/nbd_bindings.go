@@ -19,7 +19,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/keyring"
 )
 
-// lastingSaveWait is how long a new client waits for the system disk, if it needs it. Its handshake may take 10 s.
+// lastingSaveWait is how long a new TCP client waits until it is recorded. Its handshake may take 10 s.
 const lastingSaveWait = 8 * time.Second
 
 // bindingsCopy is that copy. It exists only while there are bindings.
@@ -92,11 +92,12 @@ func (h *Host) keepBindings(ctx context.Context) error {
 		if lasting {
 			wait = lastingSaveWait
 		}
+		marking, cancel := context.WithTimeout(context.Background(), wait)
+		defer cancel()
 		switch err := h.gw.CheckSaved(wait); {
+		case err == nil && lasting:
+			return errors.Join(h.marks.await(marking), inMemory.yield())
 		case err == nil:
-			if lasting {
-				h.marks.await()
-			}
 			return inMemory.yield()
 		case lasting || !inMemory.current():
 			return err

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -92,7 +93,8 @@ func newTCPSite(t *testing.T) *tcpSite {
 	return s
 }
 
-// open connects from machine n as a client that knows nothing of bindings, and stays connected.
+// open connects from machine n as a client that knows nothing of bindings, and stays connected. It returns 0 if
+// the server hangs up.
 func (s *tcpSite) open(n int) (reply uint32) {
 	s.t.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(fmt.Sprint(s.net, n))}}
@@ -104,7 +106,9 @@ func (s *tcpSite) open(n int) (reply uint32) {
 	for b, skip := make([]byte, nbd.ReplyHeaderSize), int64(nbd.GreetingSize); reply == 0 || reply == nbd.RepInfo; {
 		_, err = io.CopyN(io.Discard, nc, skip)
 		s.must(err)
-		_, err = io.ReadFull(nc, b)
+		if _, err = io.ReadFull(nc, b); err == io.EOF {
+			return 0
+		}
 		s.must(err)
 		kind, length, err := nbd.ParseReplyHeader(b, nbd.OptGo)
 		s.must(err)
@@ -157,18 +161,17 @@ func TestRevertedSystemDiskForgetsNoClient(t *testing.T) {
 	want(12, nbd.RepAck, "after that and a reboot")
 }
 
-func TestClientThatCameWithoutAQuorumIsMarkedLater(t *testing.T) {
+func TestOnlyNewRemoteClientsNeedAQuorum(t *testing.T) {
 	s := newTCPSite(t)
-	<-s.h.marks.ask()
-	snapshot := s.content(s.record())
+	s.open(10)
 	if s.stopMeta(); s.open(10) != nbd.RepAck {
-		t.Fatal("a client is refused without a quorum")
+		t.Error("a known client is refused without a quorum")
 	}
-	pending := s.h.marks.ask()
-	s.must(s.startMeta())
-	<-pending
-	if s.reboot(snapshot); s.h.bindings.Lost() == nil {
-		t.Error("the revert is not noticed")
+	if s.open(11) == nbd.RepAck {
+		t.Error("a client is served that only the system disk knows")
+	}
+	if s.must(s.startMeta()); s.open(11) != nbd.RepAck {
+		t.Error("it is refused when the quorum is back")
 	}
 }
 
@@ -196,23 +199,27 @@ func TestRestoredMetadataVouchesForNoRebootedHost(t *testing.T) {
 }
 
 // Only a store can show that the host's disk and the metadata's have gone back together.
-func TestStoreLearnsOfANewClient(t *testing.T) {
-	s := newTCPSite(t)
-	moment := func() int64 {
-		moments := s.h.inUse.all()[0].knowledge(s.h.log).Moments
-		if len(moments) == 0 {
-			return 0
-		}
-		return moments[len(moments)-1].ClockNs
-	}
-	now := func() int64 {
-		rep, err := s.admin.Query(t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: "v"}})
-		s.must(err)
-		return rep.Moment.GetClockNs()
-	}
-	for client := 10; client < 12; client++ { // the record that the volume's creation has made due can hide one
-		snapshot := now()
-		s.open(client)
-		eventually(t, "the store knows a later moment than the snapshot", func() bool { return moment() > snapshot })
+func TestStoreLearnsOfANewClientBeforeItIsServed(t *testing.T) {
+	for _, ownStore := range []bool{true, false} {
+		t.Run(fmt.Sprint("ownStore=", ownStore), func(t *testing.T) {
+			s := newTCPSite(t)
+			store := s.h.inUse.all()[0]
+			if !ownStore {
+				cfg := s.config("host-2", 2, s.path("empty"))
+				cfg.NBDTCP = &config.NBDOverTCP{Listen: s.net + "3:10809", Clients: s.cfg.NBDTCP.Clients}
+				s.must(s.h.gw.Detach(t.Context(), "v", false))
+				s.cfg, s.h = cfg, s.host(cfg)
+				s.read("host-2")
+			}
+			for client := 10; client < 13; client++ {
+				snapshot, err := s.admin.Query(t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: "v"}})
+				if s.must(err); s.open(client) != nbd.RepAck {
+					t.Fatalf("client %d is refused", client)
+				}
+				if knows := store.knowledge(s.h.log).Moments; !slices.ContainsFunc(knows, func(m *pb.Moment) bool { return m.ClockNs > snapshot.Moment.ClockNs }) {
+					t.Errorf("client %d is served, and the store knows nothing after %v: %v", client, snapshot.Moment, knows)
+				}
+			}
+		})
 	}
 }

@@ -4,6 +4,8 @@ package host
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
@@ -16,6 +18,7 @@ import (
 type recordRequest struct {
 	id    ids.VolumeID
 	store *hostStore
+	at    time.Time
 	done  chan error // has room for the result
 }
 
@@ -32,7 +35,33 @@ func (r *volumeRecords) serve(ctx context.Context, q recordRequest) error {
 	r.mu.Lock()
 	watched := r.watched
 	r.mu.Unlock()
+	if q.id == 0 {
+		return r.witness(ctx, q, watched)
+	}
 	return r.update(ctx, q.id, watched, q.store)
+}
+
+var errNoOpenVolume = errors.New("the store has no volume that can get a record")
+
+// witness rewrites the record of a store's last open volume. One write serves all requests from before it.
+func (r *volumeRecords) witness(ctx context.Context, q recordRequest, watched uint64) error {
+	s := &q.store.records
+	for volumes := q.store.Volumes(); !q.at.Before(s.proves); {
+		id, began := s.lastOpen(maps.Keys(volumes)), time.Now()
+		if s.witness = id; id == 0 {
+			return errNoOpenVolume
+		}
+		switch err := r.update(ctx, id, watched, q.store); {
+		case err != nil:
+			return err
+		case s.closed[id]:
+		case s.witness == id:
+			return status.Errorf(status.Unavailable, "store %s has stopped, or has just dropped volume %d", q.store.ID().Short(), id)
+		default:
+			s.proves = began
+		}
+	}
+	return nil
 }
 
 // recordPurge marks the record of a purged volume as deleted. The store drops the volume only later, and a rescue
@@ -63,25 +92,28 @@ func (c *control) RecordVolume(ctx context.Context, r *pb.RecordVolumeRequest) (
 	return reply(c.h.records.await(ctx, ids.VolumeID(r.VolumeId))), nil
 }
 
-// await returns once the current record of a volume is durable on one of this host's stores.
+// await returns once the current record of a volume is durable on one of this host's stores. Volume 0 asks for a witness.
 func (r *volumeRecords) await(ctx context.Context, id ids.VolumeID) error {
-	none := status.Errorf(status.Unavailable, "host %s has no running store with volume %d", r.h.cfg.Name, id)
-	q, hung := recordRequest{id: id, done: make(chan error, 1)}, false
+	failed := status.Errorf(status.NotFound, "host %s has no running store with the volume", r.h.cfg.Name) // the caller knows which have stopped
 	for _, s := range r.h.stores {
-		if hung = hung || s.pace() == paceHung; r.h.allowsOwnIndex() && s.pace() != paceHung && s.Holds(id) && stopped(s) == "" {
-			q.store = s
-			break
+		if s.pace() == paceHung {
+			failed = status.Errorf(status.Unavailable, "a store of host %s does not respond", r.h.cfg.Name)
+		} else if r.h.allowsOwnIndex() && (id == 0 || s.Holds(id)) && stopped(s) == "" {
+			if err := r.awaitOn(ctx, s, id); err != errNoOpenVolume {
+				return err
+			}
 		}
 	}
-	if q.store == nil && hung {
-		return none
-	} else if q.store == nil { // the caller knows which stores have stopped
-		return status.New(status.NotFound, none.Error())
-	}
+	return failed
+}
+
+func (r *volumeRecords) awaitOn(ctx context.Context, s *hostStore, id ids.VolumeID) error {
+	stopping := status.Errorf(status.Unavailable, "host %s is stopping", r.h.cfg.Name)
+	q := recordRequest{id: id, store: s, at: time.Now(), done: make(chan error, 1)}
 	select {
 	case r.asked <- q:
 	case <-r.ended:
-		return none
+		return stopping
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -94,10 +126,10 @@ func (r *volumeRecords) await(ctx context.Context, id ids.VolumeID) error {
 		return ctx.Err()
 	}
 	select {
-	case <-q.store.Synced():
+	case <-s.Synced():
 		return nil
 	case <-r.ended:
-		return none
+		return stopping
 	case <-ctx.Done():
 		return ctx.Err()
 	}

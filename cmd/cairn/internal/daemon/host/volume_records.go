@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -47,13 +48,14 @@ type storeRecords struct {
 	// These belong to keep.
 	witness   ids.VolumeID // its record is rewritten even if it is current; 0 for none
 	witnessed time.Time
+	proves    time.Time             // a witness that was asked for has a later state of the metadata
 	owed      bool                  // a volume or a host has changed since then
 	closed    map[ids.VolumeID]bool // known volumes that get no record until they change
 }
 
-// lastOpen returns the highest ID of a volume that can get a record, or 0.
-func (s *storeRecords) lastOpen() (last ids.VolumeID) {
-	for id := range s.known {
+// lastOpen returns the highest of the volumes that can get a record, or 0.
+func (s *storeRecords) lastOpen(volumes iter.Seq[ids.VolumeID]) (last ids.VolumeID) {
+	for id := range volumes {
 		if !s.closed[id] {
 			last = max(last, id)
 		}
@@ -197,7 +199,7 @@ func (r *volumeRecords) collect() (map[ids.VolumeID]bool, uint64) {
 			}
 		}
 		if s.records.closed[s.records.witness] || s.records.owed && rest <= 0 {
-			s.records.witness, s.records.witnessed, s.records.owed = s.records.lastOpen(), time.Now(), false
+			s.records.witness, s.records.witnessed, s.records.owed = s.records.lastOpen(maps.Keys(s.records.known)), time.Now(), false
 			if _, due := r.due[s.records.witness]; !due && s.records.witness != 0 {
 				r.due[s.records.witness] = 0
 			}
