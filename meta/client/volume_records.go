@@ -121,22 +121,20 @@ func (c *Client) recordAll(ctx context.Context, rows []*pb.Volume, names []strin
 }
 
 // Witness returns once a store can prove that the metadata has been in its current state, or if no store has a volume.
-// It prefers those of one host.
-func (c *Client) Witness(ctx context.Context, prefer string) error {
-	hosts, err := c.Hosts(ctx)
+func (c *Client) Witness(ctx context.Context) error {
+	rep, err := c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}})
 	if err != nil {
 		return err
 	}
 	anyVolume := &pb.Volume{}
-	for i, h := range hosts {
-		for _, s := range h.Stores {
-			anyVolume.Members = append(anyVolume.Members, &pb.Member{Host: h.Host.Name, Store: s.Store.Id})
-		}
-		if h.Host.Name == prefer {
-			hosts[0], hosts[i] = h, hosts[0]
-		}
+	for _, v := range rep.Volumes {
+		anyVolume.Members = append(anyVolume.Members, v.Members...)
 	}
-	return c.record(ctx, anyVolume, hosts, false)
+	hosts, err := c.Hosts(ctx)
+	if err != nil {
+		return err
+	}
+	return c.record(ctx, anyVolume, hosts, true)
 }
 
 // record returns nil once one member of a volume has its current record, or if none has anything to record. Hosts that

@@ -17,7 +17,10 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-const clientMarkRetry = 500 * time.Millisecond
+const (
+	clientMarkRetry = 500 * time.Millisecond
+	ownWitnessWait  = 3 * time.Second // before the stores of other hosts are asked
+)
 
 // clientMarks sends a host's marks, one at a time. A host that does not listen on TCP has none.
 type clientMarks struct {
@@ -70,8 +73,13 @@ func (m *clientMarks) await(ctx context.Context) error {
 	case <-ctx.Done():
 		return errors.New("the metadata has not recorded it: see `cairn status`")
 	}
+	own, cancel := context.WithTimeout(ctx, ownWitnessWait) // these stores register before the host serves again
+	defer cancel()
+	if m.h.records.await(own, 0) == nil {
+		return nil
+	}
 	for {
-		err := m.h.meta.Witness(ctx, m.h.cfg.Name)
+		err := m.h.meta.Witness(ctx)
 		if err == nil {
 			return nil
 		} else if linux.Sleep(ctx, clientMarkRetry) != nil {

@@ -223,3 +223,15 @@ func TestStoreLearnsOfANewClientBeforeItIsServed(t *testing.T) {
 		})
 	}
 }
+
+func TestWitnessIsNeededUnlessNoStoreHasAVolume(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	h := s.host(s.config("host-1", 1, s.path("store")))
+	s.must(s.admin.Witness(t.Context()))
+	s.write("host-1")
+	s.must(errors.Join(s.admin.Witness(t.Context()), h.Close()))
+	if s.admin.Witness(t.Context()) == nil {
+		t.Error("a store is said to be a witness while its host is off")
+	}
+}

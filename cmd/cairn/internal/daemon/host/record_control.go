@@ -48,7 +48,7 @@ func (r *volumeRecords) witness(ctx context.Context, q recordRequest, watched ui
 	s := &q.store.records
 	for volumes := q.store.Volumes(); !q.at.Before(s.proves); {
 		id, began := s.lastOpen(maps.Keys(volumes)), time.Now()
-		if s.witness = id; id == 0 {
+		if s.witness, s.proof = id, id; id == 0 {
 			return errNoOpenVolume
 		}
 		switch err := r.update(ctx, id, watched, q.store); {
@@ -99,8 +99,10 @@ func (r *volumeRecords) await(ctx context.Context, id ids.VolumeID) error {
 		if s.pace() == paceHung {
 			failed = status.Errorf(status.Unavailable, "a store of host %s does not respond", r.h.cfg.Name)
 		} else if r.h.allowsOwnIndex() && (id == 0 || s.Holds(id)) && stopped(s) == "" {
-			if err := r.awaitOn(ctx, s, id); err != errNoOpenVolume {
+			if err := r.awaitOn(ctx, s, id); err == nil || id != 0 {
 				return err
+			} else if err != errNoOpenVolume {
+				failed = err
 			}
 		}
 	}

@@ -36,7 +36,7 @@ func (h *Host) checkTenant(ctx context.Context, tenant string, req any) error {
 		q.Q = &pb.QueryRequest_Volume{Volume: name}
 	case *pb.RecordVolumeRequest:
 		q.Q = &pb.QueryRequest_Volume{Volume: fmt.Sprint("id:", r.VolumeId)}
-		if gone, _ := isPurged(ctx, h.meta, r.VolumeId); gone { // it has no tenant any more, so the reply must not depend on it
+		if gone, _ := isPurged(ctx, h.meta, r.VolumeId); gone && r.VolumeId != 0 { // it has no tenant any more, so the reply must not depend on it
 			_ = h.records.await(ctx, ids.VolumeID(r.VolumeId))
 		}
 	case *pb.RepositoryCall:

@@ -47,6 +47,7 @@ type storeRecords struct {
 
 	// These belong to keep.
 	witness   ids.VolumeID // its record is rewritten even if it is current; 0 for none
+	proof     ids.VolumeID // the last one chosen as witness, which is replaced at once if it is closed or purged
 	witnessed time.Time
 	proves    time.Time             // a witness that was asked for has a later state of the metadata
 	owed      bool                  // a volume or a host has changed since then
@@ -198,8 +199,9 @@ func (r *volumeRecords) collect() (map[ids.VolumeID]bool, uint64) {
 				time.AfterFunc(rest, r.signal)
 			}
 		}
-		if s.records.closed[s.records.witness] || s.records.owed && rest <= 0 {
+		if s.records.closed[s.records.proof] || s.records.owed && rest <= 0 {
 			s.records.witness, s.records.witnessed, s.records.owed = s.records.lastOpen(maps.Keys(s.records.known)), time.Now(), false
+			s.records.proof = s.records.witness
 			if _, due := r.due[s.records.witness]; !due && s.records.witness != 0 {
 				r.due[s.records.witness] = 0
 			}
@@ -294,7 +296,7 @@ func (r *volumeRecords) noteClosed(id ids.VolumeID) {
 		if s.records.closed == nil {
 			s.records.closed = map[ids.VolumeID]bool{}
 		}
-		if s.records.closed[id] = true; s.records.witness == id {
+		if s.records.closed[id] = true; s.records.proof == id {
 			r.signal()
 		}
 	}

@@ -154,6 +154,10 @@ func TestWitnessIsWrittenDespiteClosedVolumeAndFailure(t *testing.T) {
 		}
 	}
 	witnesses(1<<40, func() { r.pass(t.Context()) })
+	witnesses(1<<40+1, func() { // the proof is purged, long before the next one is due
+		store.records.witnessed, store.records.proof = time.Now().Add(time.Hour), id+1
+		r.noteClosed(id + 1)
+	})
 	delete(store.records.known, id+1)
 	witnesses(1<<41, func() { // the change comes too soon after the last one
 		store.records.witnessed = time.Now().Add(time.Hour)
