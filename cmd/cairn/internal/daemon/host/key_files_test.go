@@ -27,7 +27,7 @@ func mustDo(t *testing.T, errs ...error) {
 func hostsWithKeyFiles(t *testing.T, volumes ...string) (*client.Client, []*Host) {
 	t.Helper()
 	dir, key := t.TempDir(), vault.NewKey()
-	admin, hosts := twoHosts(t, func(c *config.Host) {
+	admin, hosts := startHosts(t, 2, func(c *config.Host) {
 		c.Wraps = []vault.Key{{Name: vault.Default, File: filepath.Join(dir, c.Name)}}
 		mustDo(t, os.WriteFile(c.Wraps[0].File, key, 0o600))
 	})

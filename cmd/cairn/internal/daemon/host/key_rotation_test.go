@@ -20,9 +20,9 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// twoHosts starts two hosts and a metadata node in this process, which trust only each other's
-// keys. The functions in more adjust both host configurations.
-func twoHosts(t *testing.T, more ...func(*config.Host)) (admin *client.Client, hosts []*Host) {
+// startHosts starts n hosts and a metadata node in this process, which trust only each other's
+// keys. The functions in more adjust each host configuration.
+func startHosts(t testing.TB, n int, more ...func(*config.Host)) (admin *client.Client, hosts []*Host) {
 	t.Helper()
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	const api, raft = "127.78.0.1:7100", "127.78.0.1:7101" // used by no other test
@@ -37,7 +37,7 @@ func twoHosts(t *testing.T, more ...func(*config.Host)) (admin *client.Client, h
 	keys, err := mc.Keys()
 	know("meta/meta-1", keys, err)
 	var cfgs []*config.Host
-	for i := range 2 {
+	for i := range n {
 		name, addr := fmt.Sprint("host-", i+1), fmt.Sprintf("127.78.0.%d", i+2)
 		hc := &config.Host{Name: name, Dir: filepath.Join(dir, name), Cluster: "c", Meta: []string{api}, Data: addr + ":7200", Control: addr + ":7201", NBD: filepath.Join(dir, name+".sock"),
 			Stores: []config.Store{{Path: filepath.Join(dir, name+".store"), Size: "1G", Thin: true}}}
@@ -81,7 +81,7 @@ func twoHosts(t *testing.T, more ...func(*config.Host)) (admin *client.Client, h
 	return admin, hosts
 }
 
-func eventually(t *testing.T, what string, ok func() bool) {
+func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -91,7 +91,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 }
 
 // serve attaches a volume on a host, and returns an NBD client for it.
-func serve(t *testing.T, admin *client.Client, volume, host string) *nbdclient.Client {
+func serve(t testing.TB, admin *client.Client, volume, host string) *nbdclient.Client {
 	t.Helper()
 	rep, err := client.OnHost(t.Context(), admin, host, pb.HostControlClient.AttachVolume, &pb.AttachVolumeRequest{Volume: volume})
 	if err != nil {
@@ -107,7 +107,7 @@ func serve(t *testing.T, admin *client.Client, volume, host string) *nbdclient.C
 // Hosts rotate their keys while a guest writes. No write fails or waits for a refused connection,
 // both replicas stay in sync, and the old keys are revoked.
 func TestKeyRotationUnderLoad(t *testing.T) {
-	admin, hosts := twoHosts(t)
+	admin, hosts := startHosts(t, 2)
 	if _, err := admin.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 64 << 20, Replicas: 2}}}); err != nil {
 		t.Fatal(err)
 	}

@@ -23,7 +23,7 @@ func TestAttachWhileKeyServiceHangs(t *testing.T) {
 	}
 	say("exec sleep 1000")
 	ask := []string{"sh", "-c", `. "$0"; exec tr '\000-\377' '\200-\377\000-\177'`, does}
-	admin, _ := twoHosts(t, func(c *config.Host) { c.Wraps = []vault.Key{{Name: "kms", Wrap: ask, Unwrap: ask}} })
+	admin, _ := startHosts(t, 2, func(c *config.Host) { c.Wraps = []vault.Key{{Name: "kms", Wrap: ask, Unwrap: ask}} })
 	for name, key := range map[string]string{"sealed": "kms", "open": ""} {
 		op := &pb.CreateVolume{Name: name, SizeBytes: 64 << 20, Replicas: 2, WrappedBy: key}
 		if _, err := admin.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: op}}); err != nil {

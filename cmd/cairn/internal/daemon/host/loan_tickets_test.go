@@ -96,7 +96,7 @@ func (b borrower) open(h *pb.Host, volume, ticket string, want status.Kind) (dev
 }
 
 func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
-	meta, hosts := twoHosts(t)
+	meta, hosts := startHosts(t, 2)
 	eventually(t, "the state version rises", func() bool { return meta.Nodes(t.Context())[0].FormatInUse == state.Format })
 	root := &admin.Session{Meta: meta, Say: t.Logf}
 	bob, ann, zoe := newBorrower(t, root, hosts, "acme", "bob"), newBorrower(t, root, hosts, "acme", "ann"), newBorrower(t, root, hosts, "zeta", "zoe")

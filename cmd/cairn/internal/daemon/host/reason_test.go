@@ -10,7 +10,7 @@ import (
 
 // A host sends codes, and beside them the words that older releases match.
 func TestHostReportsCodesAndReleasedWords(t *testing.T) {
-	admin, hosts := twoHosts(t)
+	admin, hosts := startHosts(t, 2)
 	name := hosts[0].cfg.Name
 	_, err := admin.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 64 << 20, Replicas: 1}}})
 	mustDo(t, err)

@@ -16,7 +16,7 @@ import (
 // the refusal. A join token for its name readmits the host, and later starts with the used token
 // still succeed.
 func TestRevokedHostRejoinsWithToken(t *testing.T) {
-	admin, hosts := twoHosts(t)
+	admin, hosts := startHosts(t, 2)
 	ctx, cfg, name := t.Context(), hosts[1].cfg, keyring.HostName("host-2")
 	do := func(cmd *pb.Command) {
 		t.Helper()

@@ -44,7 +44,7 @@ func hangingTask(t *testing.T, admin *client.Client, scope *pb.TaskScope) *pb.Ta
 
 // The test calls a host in the name of a task that runs on the other one.
 func TestHostsServeTasksWithinTheirScope(t *testing.T) {
-	admin, hosts := twoHosts(t)
+	admin, hosts := startHosts(t, 2)
 	ctx := t.Context()
 	must := func(err error) {
 		t.Helper()
