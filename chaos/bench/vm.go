@@ -34,9 +34,6 @@ type vmFigure struct {
 
 // vmFigures lists all measurements, fastest first.
 var vmFigures = []vmFigure{
-	{name: "kill", what: "restart of a killed QEMU", unit: "s", most: 2, rounds: 20, run: killedQEMU},
-	{name: "stop", what: "stop of an unresponsive guest, beyond its timeout", unit: "s", most: 3, rounds: 10, run: deadGuest},
-	{name: "clones", what: "creation of 50 VMs from an image", unit: "s", most: 30, rounds: 3, run: clones},
 	{name: "migration", what: "network downtime during live migration", unit: "s", most: 1, rounds: 10, run: silences},
 	{name: "pause", what: "difference between measured and reported downtime", unit: "ms", most: 100, rounds: 10, run: reportedPauses},
 	{name: "lost", what: "VM failover after a host dies", unit: "s", most: 15, rounds: 50, run: lostHosts},

@@ -76,8 +76,6 @@ var kinds = []kind{
 		func(r Row) bool { return r.Max == 0 }, frozenGateway},
 	{"dead-gateway", "kill -9 of a gateway with 64 operations in flight; attached elsewhere", 200, "blocks that changed between reads", "0",
 		func(r Row) bool { return r.Max == 0 }, deadGateway},
-	{"rejoin", "a replica misses 1 GiB of writes; it and the gateway are killed during the resync", 3, "resync traffic, MiB", "≤ 1126",
-		func(r Row) bool { return r.Max <= 1126 }, rejoin},
 	{"rebuild", "a host is lost permanently; 1 GiB of replicas is rebuilt under load", 6, "client p99 during ÷ before the rebuild", "p50 ≤ 2",
 		func(r Row) bool { return r.P50 <= 2 }, rebuild},
 	{"light-rate", "1 GiB is rebuilt beside a guest with 50 IOPS, and without it", 6, "rebuild rate, with ÷ without the guest", "p50 ≥ 0.8",

@@ -77,6 +77,16 @@ func (r *BenchReport) judge() {
 	r.Limits = []BenchLimit{r.commitLimit(disks), r.streamLimit(disks)}
 }
 
+// Unjudged returns the number of disks whose kind has no least time for a sync.
+func (r BenchReport) Unjudged() (n int) {
+	for _, d := range r.Disks {
+		if !d.Suspect && fastestSyncUs[d.Kind] == 0 {
+			n++
+		}
+	}
+	return n
+}
+
 func (r *BenchReport) findSuspects() {
 	for i := range r.Disks {
 		switch d := &r.Disks[i]; {

@@ -80,5 +80,8 @@ func printBenchReport(r *clusterops.BenchReport) error {
 	if len(r.Findings) == 0 {
 		fmt.Println("no outliers and no suspect disks")
 	}
+	if n := r.Unjudged(); n > 0 {
+		fmt.Printf("syncs that are too fast cannot be recognized on %s of a virtual or unknown kind, or without a volatile cache\n", units.Count(n, "disk"))
+	}
 	return nil
 }

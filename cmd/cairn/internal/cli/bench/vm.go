@@ -29,7 +29,7 @@ func benchVMCommand() *cobra.Command {
 			"\nRequires QEMU, and root because it runs in its own network namespace. The first run downloads " +
 			"the\nguest kernel from Debian's package archive.\n\n" +
 			bench.VMFigures(),
-		Example: "  cairn bench vm kill stop clones\n  cairn bench vm lost --rounds 5 -o json",
+		Example: "  cairn bench vm migration pause\n  cairn bench vm lost --rounds 5 -o json",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if cfg.Image, err = guest.Ensure(cmd.Context(), guest.Config{Storage: true}); err != nil { // may need the network
 				return err
