@@ -3,6 +3,7 @@
 package cluster
 
 import (
+	"os/exec"
 	"slices"
 	"strings"
 
@@ -68,6 +69,11 @@ func (cfg Config) Check() error {
 
 // checkMachine returns why this machine cannot have the faults.
 func (cfg Config) checkMachine() error {
+	if cfg.does(fault.Upgrade) {
+		if _, err := exec.LookPath(cfg.Other); err != nil {
+			return status.Errorf(status.Invalid, "the other build cannot be run: %w", err)
+		}
+	}
 	if cfg.does(fault.FailWriteback) {
 		if err := lun.Available(); err != nil {
 			return err

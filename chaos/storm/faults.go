@@ -23,7 +23,7 @@ func (r *rig) Break(ctx context.Context, a fault.Action, name string) (undo func
 		if name == fault.All {
 			return nil, r.fatal(r.blackout(ctx))
 		}
-		return nil, r.fatal(r.unplug(ctx, name))
+		return nil, r.unplug(ctx, name)
 	case fault.Lose:
 		down, up := r.workloadOn(name).outage()
 		on, err := r.Cluster.Break(ctx, a, name)
@@ -73,7 +73,11 @@ func (r *rig) reattach(ctx context.Context, do fault.Verb, name string) error {
 		how = "--hand-over"
 	}
 	err := r.give(ctx, name, how, "--force")
-	down, up := r.workloadOn(name).outage() // it follows, by starting again on the new host
+	own := r.workloadOn(name)
+	down, up := own.outage() // it loses its volume in the same way, and starts again on the new host
+	if own != nil {
+		_, _ = r.CairnWithin(ctx, moveWait, "volume", "attach", own.volume, "--host", name, how, "--force") // own.attach insists
+	}
 	down()
 	if up(); err != nil {
 		return status.Errorf(status.Unavailable, "the volume was not moved: %s", short(err)) // the target may be down

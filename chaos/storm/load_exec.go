@@ -26,7 +26,7 @@ const ownGuarantee = "exec"
 
 const (
 	defaultPatience = time.Minute
-	rerunPause      = 100 * time.Millisecond
+	rerunPeriod     = 100 * time.Millisecond // at least, from one start to the next
 )
 
 // workload is the load exec of one round. The methods that faults call accept nil.
@@ -94,7 +94,8 @@ const (
 // run repeats the program until the faults are over, and then checks its data. The result of a step that has
 // met an outage does not count.
 func (w *workload) run(ctx context.Context) (err error) {
-	for next := stepLoad; linux.Sleep(ctx, rerunPause) == nil; {
+	for next, began := stepLoad, time.Now(); linux.Sleep(ctx, rerunPeriod-time.Since(began)) == nil && ctx.Err() == nil; {
+		began = time.Now()
 		w.mu.Lock()
 		life, kill := context.WithCancel(ctx)
 		away, outages := w.away > 0, w.outages

@@ -38,9 +38,12 @@ var storeLossFaults = []fault.Verb{fault.Wipe, fault.DeleteDisk, fault.LateDisk,
 // corruptingFaults are those after which a store may report damage.
 var corruptingFaults = append([]fault.Verb{fault.Misread, fault.DamageIndex}, dataLossFaults...)
 
-// damageReports are in the log of a host that has met a fault of corruptingFaults.
+// integrityFaults test P6 if a host meets them.
+var integrityFaults = []fault.Verb{fault.Fail, fault.Unreadable, fault.Flip, fault.Forget, fault.Misplace, fault.Misread, fault.Corrupt, fault.DamageIndex, fault.FailWriteback}
+
+// damageReports are in the log of a host that has met one of those.
 var damageReports = []string{"a replica silently lost blocks", "checksum errors in a store", "a store is damaged", "failed authentication",
-	"index is damaged", "a scrub has found", "it has failed, and its volumes continue"}
+	"index is damaged", "a replica could not read", "a scrub has found", "it has failed, and its volumes continue"}
 
 // damageLogWait is how long a host may take to log what a scrub has found.
 const damageLogWait = 3 * time.Second

@@ -8,6 +8,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // clusterFor returns the cluster that can have the faults of some rounds.
@@ -72,6 +73,12 @@ func (cfg Config) checkRound(sc *scenario.Scenario) error {
 	}
 	if cfg.Remote != nil {
 		return possibleOnRemote(sc)
+	}
+	_, vms := sc.Has("vms")
+	if _, guest := sc.Has("guest"); vms || guest {
+		if _, err := (platform.System{}).FindQEMU(); err != nil {
+			return err
+		}
 	}
 	if _, ok := sc.Has("protocol"); ok && (sc.Does(dataLossFaults...) || sc.Does(storeLossFaults...)) {
 		return status.Errorf(status.Invalid, "%s combines the protocol load, which expects stores to keep what they acknowledge, with disk "+

@@ -23,28 +23,38 @@ func (r *rig) fatal(err error) error {
 	return err
 }
 
-// hasOnlyReplica reports whether the host has the only in-sync replica according to the metadata.
-// If the query fails it reports false, which leads to the stricter check.
-func (r *rig) hasOnlyReplica(ctx context.Context, host string) bool {
-	return slices.ContainsFunc(r.volumes(), func(name string) bool {
+// hasOnlyReplica reports whether the host has the only in-sync replica of a volume with one or two replicas. Only
+// then does a single replica acknowledge unflushed writes. With two, a failed query leads to the stricter check.
+func (r *rig) hasOnlyReplica(ctx context.Context, host string) (bool, error) {
+	copies := r.round.cfg.Scenario.Copies
+	if copies > 2 {
+		return false, nil
+	}
+	for _, name := range r.volumes() {
 		v, err := r.ShowVolume(ctx, name)
+		if err != nil && copies == 1 {
+			return false, status.Errorf(status.Unavailable, "it may have the only replica: %s", short(err))
+		}
 		inSync := slices.DeleteFunc(v.Members, func(m cluster.Member) bool { return !m.InSync })
-		return err == nil && len(inSync) == 1 && inSync[0].Host == host
-	})
+		if err == nil && len(inSync) == 1 && inSync[0].Host == host {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
-// unplug cuts a host's power. Clients must not notice, unless the host has the only in-sync replica
-// of a volume with one or two replicas. Only then does a single replica acknowledge unflushed
-// writes.
+// unplug cuts a host's power. Clients must not notice, unless it has the only replica.
 func (r *rig) unplug(ctx context.Context, host string) error {
-	if copies := r.round.cfg.Scenario.Copies; copies == 1 || copies == 2 && r.hasOnlyReplica(ctx, host) {
-		return r.unplugAlone(ctx, host)
+	if alone, err := r.hasOnlyReplica(ctx, host); err != nil {
+		return err
+	} else if alone {
+		return r.fatal(r.unplugAlone(ctx, host))
 	}
 	down, up := r.workloadOn(host).outage()
 	defer up()
 	on, err := r.CutPower(ctx, host)
 	down()
-	return errors.Join(err, on())
+	return r.fatal(errors.Join(err, on()))
 }
 
 // unplugAlone cuts the power of the only replica, which the gateway may survive. If acknowledged

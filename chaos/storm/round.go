@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/chaos/storm/report"
 	"github.com/cairnstore/cairn/chaos/storm/scenario"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // This file runs one round, which has these stages:
@@ -46,9 +48,14 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 		err = cmp.Or(p.writeCold(ctx), p.startFleet(ctx))
 	}
 	if err == nil {
-		err = p.attack(ctx, min(most, sc.For))
+		p.involved, err = s.rig.replicaHosts(ctx)
+	}
+	length := min(most, sc.For)
+	if err == nil {
+		err = p.attack(ctx, length)
 	}
 	if err == nil {
+		length = p.rec.Since().Round(time.Second)
 		err = p.rest(ctx)
 	}
 	x.Output = p.own.halt()
@@ -67,6 +74,9 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	}
 	p.account()
 	if err != nil {
+		if !sc.InTurn { // the saved run lacks the faults that were still to come, and would end with its last one
+			fmt.Fprintf(s.cfg.Faults, "lasts %v\n", min(max(length, time.Second), sc.For))
+		}
 		s.blame(x, err, p.clients.load.History())
 	}
 	s.rep.Add(x)
@@ -94,7 +104,8 @@ type play struct {
 	looked int          // replicas whose ciphertext was inspected on disk
 	probed atomic.Int64 // completed epochs of the protocol load
 
-	mu sync.Mutex // guards x.Events
+	mu       sync.Mutex // guards x.Events and involved
+	involved []string   // the hosts that had a replica when the round began, or have served the volume
 }
 
 func (s *storm) newPlay(sc *scenario.Scenario, x *report.Round, held map[uint64]check.Value) *play {
@@ -184,7 +195,10 @@ func (p *play) attack(round context.Context, most time.Duration) error {
 	if p.sc.InTurn {
 		err = p.inTurn(storm)
 	} else {
-		err = p.strike(storm, p.sc.Script, p.x.Seed, p.note)
+		began := time.Now()
+		if err = p.strike(storm, p.sc.Script, p.x.Seed, p.note); err == nil {
+			_ = linux.Sleep(storm, p.sc.Lasts-time.Since(began)) // a failure ends it, and is the cause below
+		}
 	}
 	over()
 	others.Wait()
@@ -271,6 +285,9 @@ func (p *play) note(d fault.Done) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.x.Events = append(p.x.Events, e)
+	if gateway := p.rig.place().host; !slices.Contains(p.involved, gateway) {
+		p.involved = append(p.involved, gateway)
+	}
 	if d.Note == "" {
 		p.x.Faults++
 	}

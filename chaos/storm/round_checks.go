@@ -117,35 +117,33 @@ func (p *play) judge(ctx context.Context, logs logs) (held map[uint64]check.Valu
 	if err := logs.judge(p.x.Events); err != nil {
 		return nil, err
 	}
-	elsewhere, err := p.rig.replicaElsewhere(ctx, hosts)
+	replicas, err := p.rig.replicaHosts(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if elsewhere != "" {
-		fmt.Fprintf(p.cfg.Talk, "the replica on %s was not read, so this round has not tested P5: add that host's machine to --machines\n", elsewhere)
+	if elsewhere := slices.DeleteFunc(replicas, func(host string) bool { return slices.Contains(hosts, host) }); len(elsewhere) > 0 {
+		fmt.Fprintf(p.cfg.Talk, "the replica on %s was not read, so this round has not tested P5: add that host's machine to --machines\n", elsewhere[0])
 		hosts = nil
 	}
-	if p.metDamage = logs.showDamage(); !p.metDamage && p.sc.Does(corruptingFaults...) && linux.Sleep(ctx, damageLogWait) == nil {
+	if p.metDamage = logs.showDamage(); !p.metDamage && p.sc.Does(integrityFaults...) && linux.Sleep(ctx, damageLogWait) == nil {
 		p.metDamage = logs.showDamage()
 	}
 	p.credit(len(hosts))
 	return held, nil
 }
 
-// replicaElsewhere returns a host that has a replica of the volume and is not one of hosts, or "".
-func (r *rig) replicaElsewhere(ctx context.Context, hosts []string) (host string, err error) {
+// replicaHosts lists the hosts that have a replica of the volume.
+func (r *rig) replicaHosts(ctx context.Context) (hosts []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
 	err = r.Await(ctx, "the volume's replicas are listed", func(ctx context.Context) (bool, string, error) {
 		v, err := r.ShowVolume(ctx, r.volume())
 		for _, m := range v.Members {
-			if !slices.Contains(hosts, m.Host) {
-				host = m.Host
-			}
+			hosts = append(hosts, m.Host)
 		}
 		return true, "", err
 	})
-	return host, err
+	return hosts, err
 }
 
 // alike compares what two hosts returned while no writes were in progress. The history check alone
@@ -203,7 +201,7 @@ func (p *play) credit(hosts int) {
 	sum := func(verbs ...fault.Verb) int {
 		return count(func(do fault.Verb, _ string) bool { return slices.Contains(verbs, do) })
 	}
-	withBlocks := append(p.rig.Names(fault.KindHost), fault.All)
+	withBlocks := append(p.involved, fault.All)
 	crashes := count(func(do fault.Verb, who string) bool {
 		return slices.Contains([]fault.Verb{fault.Kill, fault.Hold, fault.Lose, fault.Unplug}, do) && slices.Contains(withBlocks, who)
 	})
@@ -226,11 +224,9 @@ func (p *play) credit(hosts int) {
 	add("P4", int(p.probed.Load()), "epochs in which the protocol guarantees of stores and metadata were checked")
 	add("P9", len(p.fleet), "VMs migrated, stopped and started, with no stray instance left on a host")
 	add("P5", hosts, "hosts on which all test blocks were read and compared")
-	diskFaults := sum(fault.Fail, fault.Unreadable)
-	if p.metDamage { // these may hit nothing that is ever read
-		diskFaults += sum(fault.Flip, fault.Forget, fault.Misplace, fault.Misread, fault.Corrupt, fault.DamageIndex, fault.FailWriteback)
+	if p.metDamage { // they may hit nothing that is ever read
+		add("P6", sum(integrityFaults...), "disk corruptions and errors, with all stores scrubbed afterwards")
 	}
-	add("P6", diskFaults, "disk corruptions and errors, with all stores scrubbed afterwards")
 	if _, fills := p.sc.Has("fill"); fills || p.rep.Fill != nil {
 		add("P7", underLoad, "faults during which no client saw an error, other than for lack of space")
 	} else {

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/storm/report"
@@ -41,15 +42,17 @@ func TestFaultsTestOnlyTheirGuarantees(t *testing.T) {
 	for e, want := range map[report.Event]string{
 		{Do: "kill", Who: "host-1"}:                 "P3 P7",
 		{Do: "kill", Who: "all"}:                    "P3 P7",
+		{Do: "kill", Who: "host-2"}:                 "P7", // it has none of the data
 		{Do: "kill", Who: "meta-1"}:                 "P7",
 		{Do: "kill", Who: "host-1", Note: "absent"}: "",
 		{Do: "unplug", Who: "all"}:                  "P3", // the clients are stopped
 		{Do: "idle", Who: "host-1"}:                 "",
 		{Do: "steal", Who: "host-2"}:                "P4 P7",
 		{Do: "flip", Who: "host-2"}:                 "P7", // no host has met it
-		{Do: "unreadable", Who: "host-2"}:           "P6 P7",
+		{Do: "unreadable", Who: "host-2"}:           "P7",
 	} {
 		f := newFakeCluster(t, "")
+		f.involved = []string{"host-1"}
 		if f.x.Events = []report.Event{e}; e.Note == "" {
 			f.x.Faults = 1
 		}
@@ -73,7 +76,7 @@ func TestCorruptionCountsOnceAHostHasMetIt(t *testing.T) {
 
 func TestPowerCutOfTheOnlyReplicaDoesNotTestAvailability(t *testing.T) {
 	f := newFakeCluster(t, "")
-	f.x.Events, f.x.Faults = []report.Event{{Do: "unplug", Who: "host-1"}}, 1
+	f.x.Events, f.x.Faults, f.involved = []report.Event{{Do: "unplug", Who: "host-1"}}, 1, []string{"host-1"}
 	f.clients.lossesEnded.Add(1)
 	if f.credit(0); f.kept() != "P3" {
 		t.Errorf("the report keeps %q", f.kept())
@@ -99,5 +102,23 @@ func TestEveryViolationOfARoundIsReported(t *testing.T) {
 func TestUndecidedHistoryViolatesNothing(t *testing.T) {
 	if id := guaranteeOf(ofLoad("metadata", check.ErrUndecided)); id != "" {
 		t.Error(id)
+	}
+}
+
+func TestOnlyTheHostOfASingleReplicaTestsDurability(t *testing.T) {
+	f := newFakeCluster(t, "volume 128M 1")
+	f.answer("volume show", `echo '{"members":[{"host":"host-1","inSync":true}]}'`)
+	for host, want := range map[string]bool{"host-1": true, "host-2": false} {
+		if got, err := f.rig.hasOnlyReplica(f.ctx, host); got != want || err != nil {
+			t.Errorf("%s: %v, %v", host, got, err)
+		}
+	}
+}
+
+func TestRoundLastsBeyondItsLastFault(t *testing.T) {
+	t.Parallel()
+	f := newFakeCluster(t, `load exec test -e "$CAIRN_CHAOS_DIR/ran" && exit 1 || touch "$CAIRN_CHAOS_DIR/ran"; lasts 1m`)
+	if err := f.attack(f.ctx, time.Minute); guaranteeOf(err) != ownGuarantee {
+		t.Errorf("the second run of the program was not awaited: %v", err)
 	}
 }

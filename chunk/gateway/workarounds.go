@@ -52,6 +52,7 @@ func (v *Volume) noteRepairs() {
 		v.g.log.Warn("a replica silently lost blocks and is being repaired; replace its disk", "volume", v.name, "blocks", stale)
 		v.g.cfg.Retries.Remember(w, errLost)
 	} else if repaired > 0 {
+		v.g.log.Warn("a replica could not read blocks, and has been repaired", "volume", v.name, "blocks", repaired)
 		v.g.cfg.Retries.Remember(w, errUnreadable)
 	}
 }

@@ -47,6 +47,9 @@ func (s *Scenario) RoundLines(blocksRate int) string {
 	if s.Verify != "" {
 		fmt.Fprintf(&b, "verify exec %s\n", s.Verify)
 	}
+	if s.Lasts > 0 {
+		fmt.Fprintf(&b, "lasts %v\n", s.Lasts)
+	}
 	if s.Patience > 0 {
 		fmt.Fprintf(&b, "patience %v\n", s.Patience)
 	}

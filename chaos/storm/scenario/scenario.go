@@ -31,6 +31,7 @@ import (
 //	need 1000 operations                    minimum operations (or faults) for a valid run
 //	patience 10s                            timeout for requests of the blocks load
 //	for 1m                                  length of a round
+//	lasts 30s                               its least length, if the faults end earlier
 //	then restart host-2                     a fault that waits until the previous one is over and the cluster is healthy
 //	play crashes network                    play rounds of other scenarios in turn
 //	seed 7                                  the seed, unless the run has another
@@ -49,6 +50,7 @@ type Scenario struct {
 	Ops       int      // minimum number of operations
 	Faults    int      // minimum number of faults
 	For       time.Duration
+	Lasts     time.Duration
 	Patience  time.Duration // 0 means one minute
 	Play      []string
 	Script    fault.Script
@@ -240,6 +242,8 @@ func (s *Scenario) set(words []string) (err error) {
 		err = s.setNeed(args)
 	case "for":
 		s.For, err = length(words)
+	case "lasts":
+		s.Lasts, err = length(words)
 	case "patience":
 		s.Patience, err = length(words)
 	case "seed":
@@ -252,7 +256,7 @@ func (s *Scenario) set(words []string) (err error) {
 			err = fmt.Errorf("name the scenarios to play")
 		}
 	default:
-		err = fmt.Errorf("a line begins with at, every, then, keep, for, patience, load, verify, round, %s", strings.Join(runLines, ", "))
+		err = fmt.Errorf("a line begins with at, every, then, keep, for, lasts, patience, load, verify, round, %s", strings.Join(runLines, ", "))
 	}
 	return err
 }
@@ -351,11 +355,14 @@ func (s *Scenario) complete() error {
 	}
 	s.Hosts, s.Metas = cmp.Or(s.Hosts, 3), cmp.Or(s.Metas, 3)
 	s.Bytes, s.Copies = cmp.Or(s.Bytes, defaultBytes), cmp.Or(s.Copies, min(3, s.Hosts))
+	if s.InTurn && s.Lasts > 0 {
+		return status.Errorf(status.Invalid, "lasts applies to timed faults: with then, write for to repeat the faults")
+	}
 	if s.InTurn {
 		s.Again = s.For > 0
 		s.For = cmp.Or(s.For, time.Hour) // without a length, it ends after its last fault
 	}
-	s.For = cmp.Or(s.For, time.Minute)
+	s.For = cmp.Or(s.For, max(s.Lasts, time.Minute))
 	s.Ops, s.Faults = cmp.Or(s.Ops, 1000), cmp.Or(s.Faults, 1)
 	if len(s.Loads) == 0 {
 		s.Loads = []Load{{Kind: "blocks"}}
