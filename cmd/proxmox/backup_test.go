@@ -161,7 +161,7 @@ func (v *vzdump) logOfAnotherGuest(archive string) {
 
 func (v *vzdump) archiveFile(archive string) string { return v.file("dump/" + filepath.Base(archive)) }
 
-// cleanup checks that job_cleanup removes a backup only if no archive has named it for two days.
+// cleanup checks that job_cleanup removes a backup only if Proxmox VE has deleted its archive two days ago.
 func (v *vzdump) cleanup(pruned, kept string) {
 	defer delete(v.ask, "ahead")
 	after := func(what string, days, want int) {
@@ -172,6 +172,8 @@ func (v *vzdump) cleanup(pruned, kept string) {
 			v.t.Fatalf("%s: the backups are %v, want %d", what, got, want)
 		}
 	}
+	content, err := os.ReadFile(v.archiveFile(pruned))
+	v.must(err)
 	v.tryJob(job{killed: true})
 	after("a job may be running", 0, 3)
 	after("a killed job is two days old", 3, 2)
@@ -195,7 +197,17 @@ func (v *vzdump) cleanup(pruned, kept string) {
 	v.must(os.Rename(v.file("away"), v.file("dump")))
 	after("dump is back", 3, 2)
 
-	v.must(os.Remove(v.archiveFile(pruned)))
+	v.must(os.Rename(v.archiveFile(pruned), v.file("aside")))
+	after("an archive was just moved away", 0, 2)
+	after("it has been away for days", 3, 2)
+	v.must(os.Rename(v.file("aside"), v.archiveFile(pruned)))
+	v.call("free_image", pruned)
+	if marks, err := os.ReadDir(v.file("deleted")); err != nil || len(marks) == 0 {
+		v.t.Errorf("a deletion is not recorded: %v", err)
+	}
+	v.must(errors.Join(os.RemoveAll(v.file("deleted")), os.WriteFile(v.archiveFile(pruned), content, 0o600)))
+
+	v.call("prune_backups", pruned)
 	after("an old backup was just pruned", 3, 2)
 	odd := v.file("dump/odd.vma")
 	v.must(os.WriteFile(odd, []byte(`{"disks":{"drive-`), 0o600))

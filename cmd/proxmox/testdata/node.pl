@@ -79,7 +79,11 @@ while (my $line = <STDIN>) {
             }
             return $status;
         };
-        my @result = ($call->{backup} ? provider($call) : $plugin)->$method(@args);
+        my $storage = $call->{storages}->{ $call->{backup} // '' };
+        my @result = !$call->{backup} ? $plugin->$method(@args)
+            : $method eq 'prune_backups' ? $backups->prune_backups($storage, $call->{backup}, @args)
+            : $method eq 'free_image' ? $backups->free_image($call->{backup}, $storage, @args)
+            : provider($call)->$method(@args);
         +{ result => $method eq 'on_add_hook' ? [$args[1]] : \@result };
     } // { error => $@ };
     print encode_json($out) . "\n";

@@ -22,6 +22,7 @@ use base qw(PVE::BackupProvider::Plugin::Base);
 
 use constant ORPHANED => 2 * 86400; # seconds for which no archive may name a backup before it is removed
 use constant ABANDONED => 7 * 86400; # seconds after which the image of another node's restore is removed
+use constant LARGEST_ARCHIVE => 1 << 20; # bytes; a larger file is an ordinary vzdump archive
 use constant DUMP_MARK => '.cairn';
 use constant LOWEST_RATE => 1 << 20; # bytes per second; cairn refuses a lower limit
 
@@ -176,7 +177,39 @@ my sub remove_snapshot {
     Cairn::Proxmox::Command::cairn($scfg, ['volume', 'snapshot', 'rm', $name], timeout => 3600);
 }
 
-# Removes the backups that no archive names, and those that can never be completed. The repository
+# The backups that one archive names; none if it is unreadable or an ordinary one.
+my sub named_by {
+    my ($self, $name) = @_;
+
+    my $file = at($self, "dump/$name");
+    return if !-f $file || -s _ > LARGEST_ARCHIVE;
+    return eval { map { $_->{backup} } values archive($self, "backup/$name")->{disks}->%* };
+}
+
+my sub record_deleted {
+    my ($self, @names) = @_;
+
+    mkdir(at($self, 'deleted'));
+    for my $name (grep { m/\A[^\/]+\@[^\/]+\z/ } @names) {
+        open(my $fh, '>>', at($self, "deleted/$name")) or $self->{log}->('warn', "backup $name will keep its space: $!");
+    }
+}
+
+# Calls a function with which Proxmox deletes archives, and records the backups that they have named.
+sub deleting {
+    my ($self, $delete) = @_;
+
+    my %named = map { $_ => [named_by($self, $_)] } grep { m/\.vma\z/ } eval { entries($self, 'dump') };
+    my $result = eval { $delete->() };
+    my $err = $@;
+    if (my %left = map { $_ => 1 } eval { entries($self, 'dump') }) {
+        record_deleted($self, map { $named{$_}->@* } grep { !$left{$_} } keys %named);
+    }
+    die $err if $err;
+    return $result;
+}
+
+# Removes the backups whose archives Proxmox has deleted, and those that can never be completed. The repository
 # frees no space while it has an incomplete backup.
 my sub remove_unused {
     my ($self) = @_;
@@ -184,7 +217,18 @@ my sub remove_unused {
     my $lock = take_lock($self, LOCK_EX | LOCK_NB); # no backup completes between the listing and the removal
     my @list = backups($self) or return;
     my $used = referenced($self);
-    my @unused = grep { !$used->{ $_->{name} } } @list;
+    my @unused;
+    for my $backup (@list) {
+        my $deleted = at($self, "deleted/$backup->{name}");
+        if ($used->{ $backup->{name} }) {
+            unlink($deleted);
+        } elsif (!$backup->{complete} || -e $deleted) {
+            push @unused, $backup;
+        } else {
+            $self->{log}->('warn', "backup $backup->{name} has no file in dump, and was not deleted by Proxmox VE: bring the file "
+                . "back, or free its space with `cairn backup rm`");
+        }
+    }
     my %gone = map { $_ => 1 } long_unused($self, map { $_->{name} } @unused);
     my @snapshots;
     for my $backup (grep { !$_->{complete} } @unused) {
@@ -198,7 +242,7 @@ my sub remove_unused {
     }
     return if !%gone;
     Cairn::Proxmox::Command::execute(repo($self, 'rm', repository($self), sort keys %gone));
-    unlink(map { at($self, "unused/$_") } keys %gone);
+    unlink(map { (at($self, "unused/$_"), at($self, "deleted/$_")) } keys %gone);
     undef $lock;
     remove_snapshot(@$_) for @snapshots;
 }
@@ -269,6 +313,7 @@ sub backup_cleanup {
     eval { thaw($self, $vmid); 1 } or $self->{log}->('err', "guest $vmid may still be frozen: $@");
     my $begun = delete $self->{begun};
     for my $volume ($begun && !$success ? sort values $begun->{disks}->%* : ()) {
+        record_deleted($self, "$volume\@$begun->{id}") if $begun->{id};
         eval { remove_snapshot($begun->{storage}, $_) for grep { !$_->{complete} } backups($self, $volume); 1 }
             or $self->{log}->('warn', "a snapshot of $volume may stay until its next backup: $@");
     }

@@ -4,6 +4,7 @@ package PVE::Storage::Custom::CairnBackupPlugin;
 #
 #   PATH/dump/vzdump-qemu-100-….vma   a guest's configuration, and which backups its disks have
 #   PATH/cairn/                       the disks' backups, as `cairn volume backup` makes them
+#   PATH/deleted/VOLUME@BACKUP        an empty file, which says that Proxmox has deleted its archive
 #   PATH/unused/VOLUME@BACKUP         an empty file, as old as the finding that no archive names it
 #   PATH/dump/.cairn                  an empty file, without which the listing of dump is not trusted
 #   PATH/dump-marked                  an empty file, which keeps another dump from getting that mark
@@ -65,6 +66,21 @@ sub options {
         'cairn-passphrase-file' => { optional => 1 },
         'cairn-backup-unencrypted' => { optional => 1 },
     };
+}
+
+my sub deleting {
+    my ($class, $scfg, $storeid, $delete) = @_;
+    return $class->new_backup_provider($scfg, $storeid, sub { warn "$_[1]\n" })->deleting($delete);
+}
+
+sub free_image {
+    my ($class, $storeid, $scfg, @rest) = @_;
+    return deleting($class, $scfg, $storeid, sub { $class->SUPER::free_image($storeid, $scfg, @rest) });
+}
+
+sub prune_backups {
+    my ($class, $scfg, $storeid, @rest) = @_;
+    return deleting($class, $scfg, $storeid, sub { $class->SUPER::prune_backups($scfg, $storeid, @rest) });
 }
 
 sub new_backup_provider {
