@@ -72,9 +72,9 @@ func (o *opener) choose(found []fileFormat, size int64) (fileFormat, error) {
 		return raw, nil
 	case len(found) > 0 && found[0].document != nil:
 		return found[0], nil
-	case o.required == "" && len(found) == 0 && !mayBeDisk && cmp.Or(named, Raw) != Raw:
-		return raw, status.Errorf(status.Invalid, "%s is not in the format that its name stands for (%s), and no disk has its size of %d bytes: "+
-			"get a new copy, or add --format raw%s to import the bytes unchanged", ids.ShellWord(o.name), named, size, o.around)
+	case o.required == "" && len(found) == 0 && cmp.Or(named, Raw) != Raw:
+		return raw, status.Errorf(status.Invalid, "%s is not in the format that its name stands for (%s), so it may be damaged: "+
+			"get a new copy, or add --format raw%s to import the bytes unchanged", ids.ShellWord(o.name), named, o.around)
 	case o.required == "" && (len(found) == 0 || named == Raw && mayBeDisk):
 		return raw, nil
 	case find(required) >= 0:

@@ -63,12 +63,14 @@ func TestDisksWithTextAreNoDocuments(t *testing.T) {
 	}
 }
 
-func TestTextThatContradictsItsNameIsRefused(t *testing.T) {
+func TestFileThatContradictsItsNameIsRefused(t *testing.T) {
 	f := newFolder(t)
 	for _, name := range []string{"d.qcow2", "d.raw.xz", "d.ova"} {
-		f.write(name, []byte("Not Found\n"))
-		if _, err := f.open(Source{Path: f.at(name)}); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "--format raw") {
-			t.Errorf("%s: %v", name, err)
+		for _, content := range [][]byte{[]byte("Not Found\n"), append(make([]byte, 4096), strings.Repeat("data", 1024)...)} { // its header is gone
+			f.write(name, content)
+			if _, err := f.open(Source{Path: f.at(name)}); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "--format raw") {
+				t.Errorf("%s of %d bytes: %v", name, len(content), err)
+			}
 		}
 	}
 }
