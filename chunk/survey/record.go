@@ -137,6 +137,9 @@ func (s *survey) finishFrom(r *Record, backup *Input) {
 		f.Record = &pb.Volume{SizeBytes: rec.SizeBytes, ShrunkFrom: rec.ShrunkFrom, UndoUnixNs: rec.UndoUnixNs, CutUpto: s.Volume.CutUpto, Origin: rec.Origin,
 			Replicas: rec.Replicas, Revision: rec.Revision, Epoch: rec.Epoch, Recovered: rec.Recovered, History: rec.History,
 			Members: slices.DeleteFunc(slices.Clone(rec.Members), func(m *pb.Member) bool { return m.Late == nil })}
+		if r.Moment != nil { // release 1.2.0 records neither
+			f.Record.CreatedUnixNs, f.Record.Tags, f.Record.SharedWith = rec.CreatedUnixNs, rec.Tags, rec.SharedWith
+		}
 	}
 	s.noteRecord(old, s.Volume)
 }

@@ -37,7 +37,7 @@ func recordsChanged(cmd *pb.Command, res *pb.Result) (rows []*pb.Volume, names [
 	case *pb.Command_RollbackVm:
 		return res.Volumes, state.VolumesOf(res.Vm), true
 	case *pb.Command_ResizeVolume, *pb.Command_ShrinkVolume, *pb.Command_DeleteVolume, *pb.Command_UndeleteVolume,
-		*pb.Command_DeleteSnapshot, *pb.Command_TrustVolume:
+		*pb.Command_DeleteSnapshot, *pb.Command_TrustVolume, *pb.Command_ShareImage:
 		return []*pb.Volume{res.Volume}, nil, false
 	case *pb.Command_UpdateVolume:
 		if cmd.GetUpdateVolume().Tenant != nil {
@@ -120,7 +120,10 @@ func (c *Client) recordAll(ctx context.Context, rows []*pb.Volume, names []strin
 	return nil
 }
 
-// Witness returns once a store can prove that the metadata has been in its current state, or if no store has a volume.
+// ErrNoWitness is an error of Witness.
+var ErrNoWitness = errors.New("no store has an open volume")
+
+// Witness returns once a store can prove that the metadata has been in its current state.
 func (c *Client) Witness(ctx context.Context) error {
 	rep, err := c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}})
 	if err != nil {
@@ -128,7 +131,12 @@ func (c *Client) Witness(ctx context.Context) error {
 	}
 	anyVolume := &pb.Volume{}
 	for _, v := range rep.Volumes {
-		anyVolume.Members = append(anyVolume.Members, v.Members...)
+		if v.RestoredUnixNs == 0 {
+			anyVolume.Members = append(anyVolume.Members, v.Members...)
+		}
+	}
+	if len(anyVolume.Members) == 0 {
+		return ErrNoWitness
 	}
 	hosts, err := c.Hosts(ctx)
 	if err != nil {

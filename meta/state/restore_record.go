@@ -205,8 +205,13 @@ func (a *apply) vmWithDisk(v *pb.Volume) *pb.VM {
 	return nil
 }
 
-// takeRecord gives a volume the size, the pending shrink and the replica count of its newest record. The caller stores it.
+// takeRecord gives a volume the size, the pending shrink, the replica count and the tags of its newest record. A record
+// can end the sharing of an image, but not begin it. The caller stores the volume.
 func (a *apply) takeRecord(v, r *pb.Volume) {
+	if r.CreatedUnixNs != 0 && checkTags(r.Tags) == nil {
+		v.Tags, v.Unfinished = r.Tags, v.Unfinished && r.Tags[PartOfTag] != ""
+		v.SharedWith = sharedByBoth(v.SharedWith, r.SharedWith)
+	}
 	if v.ShrunkFrom > 0 && r.ShrunkFrom == 0 { // it was undone, or has become final
 		v.Rekeying, v.TailNotRekeyed = v.Rekeying || v.TailNotRekeyed && v.WrappedBy != "", false
 	}
@@ -231,4 +236,11 @@ func (a *apply) takeRecord(v, r *pb.Volume) {
 	if r.Revision >= v.Revision { // it was written after another restore
 		v.Revision, v.Epoch = r.Revision+idGap, max(v.Epoch, min(min(r.Epoch, ids.MaxEpoch)+epochGap, ids.MaxEpoch))
 	}
+}
+
+func sharedByBoth(was, recorded []string) []string {
+	if slices.Contains(recorded, AllTenants) {
+		return was
+	}
+	return slices.DeleteFunc(slices.Clone(was), func(tenant string) bool { return !slices.Contains(recorded, tenant) })
 }

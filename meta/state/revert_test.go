@@ -297,3 +297,15 @@ func TestStoredErasStayReadable(t *testing.T) {
 		t.Errorf("the eras are %v, at %v", got, Now(kv))
 	}
 }
+
+func TestRecordBringsTagsAndEndsSharing(t *testing.T) {
+	v := &pb.Volume{Tags: map[string]string{"env": "test"}, SharedWith: []string{"acme", "globex"}}
+	(&apply{}).takeRecord(v, &pb.Volume{})
+	if v.Tags["env"] != "test" || len(v.SharedWith) != 2 {
+		t.Errorf("after a record of release 1.2.0: %v", v)
+	}
+	(&apply{}).takeRecord(v, &pb.Volume{CreatedUnixNs: 1, Tags: map[string]string{"env": "prod"}, SharedWith: []string{"acme", "initech"}})
+	if v.Tags["env"] != "prod" || len(v.SharedWith) != 1 || v.SharedWith[0] != "acme" {
+		t.Error(v)
+	}
+}

@@ -50,7 +50,8 @@ func Essentials(v *pb.Volume) *pb.Volume {
 	out := &pb.Volume{Id: v.Id, Name: v.Name, Tenant: v.Tenant, SizeBytes: v.SizeBytes, ChunkBytes: v.ChunkBytes, ChunkCount: v.ChunkCount,
 		Replicas: v.Replicas, Epoch: v.Epoch, Revision: v.Revision, DeletedUnixNs: v.DeletedUnixNs, ShrunkFrom: v.ShrunkFrom, CutUpto: v.CutUpto,
 		Top: v.Top, LastLayer: v.LastLayer, Origin: v.Origin, WrappedBy: v.WrappedBy, Owner: v.Owner, Unfinished: v.Unfinished,
-		CreatedUnixNs: v.CreatedUnixNs, Domain: v.Domain, Thick: v.Thick, Tags: v.Tags, WasPlain: v.WasPlain, Parting: v.Parting, UndoUnixNs: v.UndoUnixNs, History: v.History}
+		CreatedUnixNs: v.CreatedUnixNs, Domain: v.Domain, Thick: v.Thick, Tags: v.Tags, WasPlain: v.WasPlain, Parting: v.Parting, UndoUnixNs: v.UndoUnixNs, History: v.History,
+		SharedWith: v.SharedWith}
 	if v.Recovered != nil {
 		out.Recovered = &pb.Recovered{}
 	}

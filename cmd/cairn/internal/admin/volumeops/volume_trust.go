@@ -122,6 +122,9 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 			continue
 		}
 		res, forced, err := t.survey(ctx, in, hosts)
+		if err == nil {
+			err = t.checkShrink(in, res)
+		}
 		if err != nil {
 			return err
 		}
@@ -134,7 +137,7 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 			}
 		}
 		if err == nil {
-			t.report(v, res, len(in.Records) > 0)
+			t.report(in, res)
 		}
 		if err == nil && forced {
 			t.reportLoss(ctx, v)
@@ -196,13 +199,27 @@ func (t *Truster) responds(s *pb.StoreState) bool {
 	return !silent
 }
 
-// report prints how a volume that was opened differs from the backup. Only a record shows
-// whether a shrink was undone, so without one a pending shrink is pointed out.
-func (t *Truster) report(v *pb.Volume, res *survey.Result, recorded bool) {
+// shrinkInDoubt reports whether a pending shrink may have been undone, which only a record would show.
+func shrinkInDoubt(in survey.Input, res *survey.Result) bool {
+	return len(in.Records) == 0 && in.Volume.ShrunkFrom > 0 && res.Found.SizeBytes <= in.Volume.SizeBytes
+}
+
+func (t *Truster) checkShrink(in survey.Input, res *survey.Result) error {
+	v := in.Volume
+	if t.Force || len(v.Members) == 0 || !shrinkInDoubt(in, res) {
+		return nil
+	}
+	return status.Errorf(status.Held, "volume %s stays closed: a pending shrink would delete its data beyond %s, and no store has a record that shows whether it was undone; "+
+		"use --force, and then `cairn volume undo-shrink %[1]s` if it was", v.Name, ids.FormatSize(v.SizeBytes))
+}
+
+// report prints how a volume that was opened differs from the backup.
+func (t *Truster) report(in survey.Input, res *survey.Result) {
+	v := in.Volume
 	for _, note := range res.Notes {
 		t.Session.Say("volume %s: %s", v.Name, note)
 	}
-	if !recorded && v.ShrunkFrom > 0 && res.Found.SizeBytes <= v.SizeBytes {
+	if shrinkInDoubt(in, res) {
 		t.Session.Say("warning: volume %s has a pending shrink from %s, which will delete the data beyond %s: if it was undone after the backup, run `cairn volume undo-shrink %s` now",
 			v.Name, ids.FormatSize(v.ShrunkFrom), ids.FormatSize(v.SizeBytes), v.Name)
 	}
