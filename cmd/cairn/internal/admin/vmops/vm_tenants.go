@@ -43,10 +43,16 @@ func (s VMService) CheckTenants(ctx context.Context, vm *pb.VM, c Crossing, add 
 	}
 	tenant := vm.GetNeeds().GetTenant()
 	names := NonEmpty(slices.Concat(add.volumes, add.images))
-	if tenant == "" && len(names) > 0 && vm.Volume != "" {
-		names = slices.Insert(names, 0, vm.Volume)
-	}
 	owner, because := tenant, "VM "+vm.Name
+	for _, name := range NonEmpty(append([]string{vm.Volume}, vm.Disks...)) {
+		if owner == "" && len(names) > 0 {
+			v, err := s.Meta.Volume(ctx, name)
+			if err != nil && status.Of(err) != status.NotFound {
+				return err
+			}
+			owner, because = v.GetTenant(), "volume "+name
+		}
+	}
 	for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == EmptyDrive }) {
 		v, err := s.Meta.Volume(ctx, name)
 		switch {

@@ -50,19 +50,20 @@ func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
 	_, cloned := s.planClone(ctx, &pb.VMSnapshot{Vm: &pb.VM{Name: "web", Volume: "c", Nics: []*pb.NIC{{Bridge: "br1"}}}, Volumes: []*pb.VMVolume{{Name: "c"}}},
 		CloneVM{VM: "web", Name: "copy", Tenant: new("other")})
 	for what, err := range map[string]error{
-		"disk":              s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v"}),
-		"disk of no tenant": s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "v"}),
-		"seed":              s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v", Role: "seed"}),
-		"disc":              s.InsertDisc(ctx, InsertDisc{VM: "web", Image: "zeta.iso"}),
-		"drives":            s.Update(ctx, SetVM{VM: "web", CDROMs: &[]string{"zeta.iso"}}),
-		"new tenant":        s.Update(ctx, SetVM{VM: "web", Tenant: new("zeta")}),
-		"its disk moves":    volumeops.Volumes(s.Session).Update(ctx, volumeops.UpdateVolume{Name: "c", Tenant: new("zeta")}),
-		"network":           addNIC("network=theirs"),
-		"its bridge":        addNIC("bridge=br1"),
-		"clone":             cloned,
-		"first disk":        create(CreateVM{Volume: "zeta.v"}, "acme"),
-		"image":             create(CreateVM{Image: "zeta.iso"}, "acme"),
-		"disks of both":     create(CreateVM{Volume: "v", Disks: []string{"acme.v", "zeta.v"}}, ""),
+		"disk":                 s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v"}),
+		"disk of no tenant":    s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "v"}),
+		"seed":                 s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v", Role: "seed"}),
+		"disc":                 s.InsertDisc(ctx, InsertDisc{VM: "web", Image: "zeta.iso"}),
+		"drives":               s.Update(ctx, SetVM{VM: "web", CDROMs: &[]string{"zeta.iso"}}),
+		"new tenant":           s.Update(ctx, SetVM{VM: "web", Tenant: new("zeta")}),
+		"its disk moves":       volumeops.Volumes(s.Session).Update(ctx, volumeops.UpdateVolume{Name: "c", Tenant: new("zeta")}),
+		"network":              addNIC("network=theirs"),
+		"its bridge":           addNIC("bridge=br1"),
+		"clone":                cloned,
+		"first disk":           create(CreateVM{Volume: "zeta.v"}, "acme"),
+		"image":                create(CreateVM{Image: "zeta.iso"}, "acme"),
+		"beside a second disk": s.CheckTenants(ctx, &pb.VM{Name: "x", Volume: "v", Disks: []string{"acme.v"}}, Crossing{}, VMParts{volumes: []string{"zeta.v"}}),
+		"disks of both":        create(CreateVM{Volume: "v", Disks: []string{"acme.v", "zeta.v"}}, ""),
 	} {
 		if err == nil || !strings.Contains(err.Error(), "--across-tenants") {
 			t.Errorf("%s: got %v", what, err)

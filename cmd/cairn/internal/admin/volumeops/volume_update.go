@@ -155,7 +155,7 @@ func readVolume(ctx context.Context, s *admin.Session, name string) (any, error)
 	return etag.Settings(v), err
 }
 
-// checkNewOwner refuses to give a tenant a volume that is a disk of another tenant's VM.
+// checkNewOwner refuses to give a tenant a volume that is a disk of another tenant's VM, or of a VM that has another tenant's disk.
 func (s VolumeService) checkNewOwner(ctx context.Context, volume, tenant string) error {
 	v, err := s.Meta.Volume(ctx, volume)
 	if err != nil || v.Tenant == tenant {
@@ -163,10 +163,33 @@ func (s VolumeService) checkNewOwner(ctx context.Context, volume, tenant string)
 	}
 	vms, err := s.Meta.VMs(ctx)
 	for _, vm := range vms {
-		if has := vm.GetNeeds().GetTenant(); has != "" && has != tenant && slices.Contains(state.VolumesOf(vm), v.Name) {
+		if !slices.Contains(state.VolumesOf(vm), v.Name) {
+			continue
+		}
+		has, err := s.tenantBeside(ctx, vm, v.Name, tenant)
+		if err != nil {
+			return err
+		} else if has != "" && has != tenant {
 			return status.Errorf(status.Held, "volume %s is a disk of VM %s of tenant %s, whose users could read the data of tenant %s: remove it from that VM, or add --across-tenants",
 				v.Name, vm.Name, has, tenant)
 		}
 	}
 	return err
+}
+
+// tenantBeside returns the tenant of a VM, or else that of another of its disks if it is not the given one.
+func (s VolumeService) tenantBeside(ctx context.Context, vm *pb.VM, disk, tenant string) (string, error) {
+	has := vm.GetNeeds().GetTenant()
+	for _, name := range append([]string{vm.Volume}, vm.Disks...) {
+		if has != "" || tenant == "" || name == "" || name == disk {
+			continue
+		}
+		v, err := s.Meta.Volume(ctx, name)
+		if err != nil {
+			return "", err
+		} else if v.Tenant != tenant {
+			has = v.Tenant
+		}
+	}
+	return has, nil
 }
