@@ -56,7 +56,7 @@ func (s *keySource) RetrieveWithCredContext(cc *credentials.CredContext) (creden
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.wait)
 	defer cancel()
-	v, err := s.fetch(&credentials.CredContext{Client: &http.Client{Transport: s.via}, Context: ctx})
+	v, err := s.fetch(&credentials.CredContext{Client: &http.Client{Transport: s3Transport{s.via}}, Context: ctx})
 	if err == nil && (v.AccessKeyID == "" || v.SecretAccessKey == "") {
 		err = errors.New("the access key or the secret key is missing")
 	}
@@ -188,7 +188,7 @@ func (f keyFinder) roleBase(p profile, depth int) (s *keySource, err error) {
 	case p.get("mfa_serial") != "":
 		return nil, errors.New("cairn cannot ask for an MFA code: " + exportAdvice)
 	case depth >= roleChainMax:
-		return nil, errors.New("the source_profile settings form a loop")
+		return nil, fmt.Errorf("the source_profile settings form a loop, or a chain of more than %d", roleChainMax)
 	case from == p.name:
 		s = f.profileKeys(p)
 	case from != "":
@@ -276,15 +276,31 @@ func instanceService(s3 *url.URL) (string, error) {
 	return "", fmt.Errorf("%s is not at AWS", s3.Host)
 }
 
+const maxProcessOutput = 1 << 20
+
+// processOutput fails beyond maxProcessOutput, which closes the program's pipe.
+type processOutput []byte
+
+func (o *processOutput) Write(p []byte) (int, error) {
+	if *o = append(*o, p...); len(*o) > maxProcessOutput {
+		return 0, status.TooBig
+	}
+	return len(p), nil
+}
+
 // runCredentialProcess runs a program, without a shell. The S3 library cannot run one that has no
 // arguments, or quoted ones.
 func runCredentialProcess(ctx context.Context, line string) (v credentials.Value, err error) {
 	args := words(line)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.WaitDelay = time.Second
-	out, err := cmd.Output()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		return v, fmt.Errorf("%s failed (%w): %.200q", args[0], err, strings.TrimSpace(string(exit.Stderr)))
+	var out, said processOutput
+	cmd.Stdout, cmd.Stderr = &out, &said
+	if err = cmd.Run(); len(out) > maxProcessOutput || len(said) > maxProcessOutput {
+		return v, fmt.Errorf("%s has printed more than 1 MiB", args[0])
+	}
+	if _, ok := errors.AsType[*exec.ExitError](err); ok {
+		return v, fmt.Errorf("%s failed (%w): %.200q", args[0], err, strings.TrimSpace(string(said)))
 	}
 	if err != nil && !errors.Is(err, exec.ErrWaitDelay) { // it may have started an agent
 		return v, err

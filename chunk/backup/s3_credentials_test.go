@@ -107,6 +107,7 @@ func TestS3CredentialSources(t *testing.T) {
 		{what: "role without a source", config: "role_arn=a", refused: "needs a source_profile"},
 		{what: "loop", config: "role_arn=a\nsource_profile=b\n[profile b]\nrole_arn=b\nsource_profile=default", refused: "loop"},
 		{what: "MFA", config: "role_arn=a\nsource_profile=user\nmfa_serial=1", refused: "MFA"},
+		{what: "endless program", config: "credential_process=yes", refused: "more than 1 MiB"},
 		{what: "failing program", config: "credential_process=DIR/keys fail", refused: "locked"},
 	} {
 		t.Run(c.what, func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"net/mail"
 	"os"
 	"path/filepath"
 	"strings"
@@ -74,6 +75,7 @@ func parsers(dir string) map[string]inputParser {
 	}
 	return map[string]inputParser{
 		"size":       {errOf(units.ParseRate), "1.", "0", maxArgument},
+		"mail":       {errOf(mail.ParseAddress), "", "a (b) ", maxArgument},
 		"duration":   {errOf(units.ParseSpan), "", "1s", maxArgument},
 		"time":       {errOf(backupops.ParseAsOf), "", "1s", maxArgument},
 		"NIC":        {errOf(vmops.ParseNIC), "bridge=b", ",ip=10.0.0.1/24", maxArgument},

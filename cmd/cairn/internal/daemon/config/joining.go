@@ -11,7 +11,6 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/cairnstore/cairn/chunk/vault"
@@ -94,23 +93,23 @@ func (n *NewHost) Text() (string, error) {
 	}
 	text, _, _ = strings.Cut(text, "\n[labels]")
 	set := func(line *regexp.Regexp, value string) { text = setLine(text, line, value) }
-	set(nameLine(), strconv.Quote(n.Name))
-	set(clusterLine(), strconv.Quote(n.Cluster))
-	set(dirLine(), strconv.Quote(n.Dir))
+	set(nameLine(), quoteTOML(n.Name))
+	set(clusterLine(), quoteTOML(n.Cluster))
+	set(dirLine(), quoteTOML(n.Dir))
 	text = WithMeta(text, n.Meta)
-	set(tokenLine(), strconv.Quote(n.Token))
+	set(tokenLine(), quoteTOML(n.Token))
 	text += "\n[labels]                    # failure domains, such as rack and zone\n"
 	for _, k := range slices.Sorted(maps.Keys(n.Labels)) {
-		text += fmt.Sprintf("%q = %q\n", k, n.Labels[k])
+		text += quoteTOML(k) + " = " + quoteTOML(n.Labels[k]) + "\n"
 	}
-	text += fmt.Sprintf("\n[[store]]\npath = %q\n", n.Store)
+	text += fmt.Sprintf("\n[[store]]\npath = %s\n", quoteTOML(n.Store))
 	if n.Size != "" {
-		text += fmt.Sprintf("size = %q\n", n.Size)
+		text += fmt.Sprintf("size = %s\n", quoteTOML(n.Size))
 	} else if !strings.HasPrefix(n.Store, "/dev/") {
 		text += thinStore(n.Store) + "\n"
 	}
 	for _, k := range n.Keys {
-		text += setLine(keySection(k.File), nameLine(), strconv.Quote(k.Name))
+		text += setLine(keySection(k.File), nameLine(), quoteTOML(k.Name))
 		if len(k.OldFiles) > 0 {
 			text += "old_files = " + quoteList(k.OldFiles) + "\n"
 		}

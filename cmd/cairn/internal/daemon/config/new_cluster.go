@@ -143,7 +143,7 @@ func (l Layout) files(m NewMachine, keys map[string]string, volumeKey string) (m
 		if len(l.Hosts) == 1 {
 			text = storeLine().ReplaceAllString(text, thinStore("/var/lib/cairn/host/store-1"))
 		}
-		settings := fmt.Sprintf("cluster = %q\nfirst_keys = %q", l.Name, keys[daemon])
+		settings := fmt.Sprintf("cluster = %s\nfirst_keys = %s", quoteTOML(l.Name), quoteTOML(keys[daemon]))
 		if m.Tiebreaker {
 			settings += "\n" + tiebreakerLine
 		}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"net"
 	"regexp"
-	"strconv"
 	"strings"
 
 	"github.com/BurntSushi/toml"
@@ -34,7 +33,7 @@ func (n *NewNode) Render() (*MetaNode, string, error) {
 	_, text, _ := strings.Cut(string(b), "\n\n")
 	text = "# Configuration of a metadata node, written by `cairn meta join`.\n\n" + strings.ReplaceAll(text, "10.0.0.4:", net.JoinHostPort(n.Address, ""))
 	for line, value := range map[*regexp.Regexp]string{idLine(): n.Name, clusterLine(): n.Cluster, dirLine(): n.Dir, tokenLine(): n.Token} {
-		text = setLine(text, line, strconv.Quote(value))
+		text = setLine(text, line, quoteTOML(value))
 	}
 	text += "log_format = \"json\"\n"
 	if n.Tiebreaker {

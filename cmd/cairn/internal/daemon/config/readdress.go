@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"regexp"
-	"strconv"
 	"strings"
 
 	"github.com/cairnstore/cairn/internal/lazy"
@@ -81,7 +80,7 @@ func WithMeta(text string, addrs []string) string {
 func quoteList(values []string) string {
 	var quoted []string
 	for _, v := range values {
-		quoted = append(quoted, strconv.Quote(v))
+		quoted = append(quoted, quoteTOML(v))
 	}
 	return "[" + strings.Join(quoted, ", ") + "]"
 }

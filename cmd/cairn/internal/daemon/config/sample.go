@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/BurntSushi/toml"
+
 	"github.com/cairnstore/cairn/internal/lazy"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -71,8 +73,8 @@ func keySection(file string) string {
 	return fmt.Sprintf(`
 [[key]]                     # wraps the keys of encrypted volumes, which are lost without it
 name = "default"
-file = %q
-`, file)
+file = %s
+`, quoteTOML(file))
 }
 
 // clusterLine matches the cluster's name in a sample.
@@ -100,4 +102,9 @@ func WriteSample(to, text string) error {
 	}
 	_, err = f.WriteString(text)
 	return errors.Join(err, f.Close())
+}
+
+func quoteTOML(text string) string {
+	quoted, _ := toml.Marshal(text) // every string has a form
+	return string(quoted)
 }

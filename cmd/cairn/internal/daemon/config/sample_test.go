@@ -4,6 +4,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+
+	"github.com/BurntSushi/toml"
 )
 
 // The configurations generated for a single machine are valid and refer to no other machine, and
@@ -30,5 +32,13 @@ func TestClusterOfOneMachine(t *testing.T) {
 	}
 	if len(m.Peers) != 1 || len(m.here()) > 0 {
 		t.Errorf("%+v: %v", m, m.here())
+	}
+}
+
+func TestQuotedTextIsReadBack(t *testing.T) {
+	const text = "a \"b\" \\ \a \v é\n"
+	var got struct{ V string }
+	if _, err := toml.Decode("v = "+quoteTOML(text)+" # a comment", &got); err != nil || got.V != text {
+		t.Errorf("%q, %v", got.V, err)
 	}
 }
