@@ -40,6 +40,15 @@ func (p recordPlace) words() uint32    { return uint32(p.bytes()+3) / 4 }
 // VolumesAdded returns a number that rises whenever the store gets a volume.
 func (s *Store) VolumesAdded() uint64 { return s.volumesAdded.Load() }
 
+// AddVolume lets the store take the record of a volume of which it has no data, if its table has room.
+func (s *Store) AddVolume(id ids.VolumeID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.stopped() && !s.dropped(id, 0, 0) && s.tableMayGrow(headForVolumes) {
+		s.vol(id)
+	}
+}
+
 // HighestVersion returns a version that no block of a volume in this store exceeds.
 func (s *Store) HighestVersion(id ids.VolumeID) ids.Version {
 	s.mu.Lock()

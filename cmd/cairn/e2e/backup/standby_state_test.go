@@ -13,7 +13,10 @@ import (
 func TestLongStandbySplitBrainAndReturn(t *testing.T) {
 	storage := startSiteStorage(t)
 	a, b, _ := startFollowing(t, storage, 32<<20)
-	testkit.WantText(t, b.Cairn("standby", "promote", "db", "--force"), "not stop")
+	b.Fails("has changed", "standby", "promote", "db", "--force", "--if-match", "another")
+	b.Fails("has changed", "standby", "rm", "db", "--if-match", "another")
+	seen := testkit.Decode[[]struct{ ETag string }](t, b.OK("standby", "ls", "-o", "json"))[0].ETag
+	testkit.WantText(t, b.Cairn("standby", "promote", "db", "--force", "--if-match", seen), "not stop")
 	b.register(b)
 	b.AwaitFinding("promoted-unprotected").Run("protect set", "prod", "b")
 	b.AwaitRecovery()

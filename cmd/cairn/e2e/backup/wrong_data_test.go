@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"os"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -22,7 +23,7 @@ func TestNoCommandSucceedsWithWrongData(t *testing.T) {
 	for name, check := range map[string]func(*testkit.Cluster){
 		"reused volume name": checkReusedVolumeName, "reused VM name": checkReusedVMName, "another tenant": checkRestoreAcrossTenants,
 		"abandoned begin": checkAbandonedBegin, "detach": checkDetachedBackupsInstant, "broken pipe": checkBrokenPipe,
-		"replaced by its restore": checkReplacedByRestore,
+		"replaced by its restore": checkReplacedByRestore, "reverted repository": checkRevertedRepository, "changed target": checkChangedTarget,
 	} {
 		t.Run(name, func(sub *testing.T) {
 			up.T = sub
@@ -138,5 +139,39 @@ func checkBrokenPipe(n *testkit.Cluster) {
 				n.T.Errorf("with %q: %+v", flags, r)
 			}
 		}
+	}
+}
+
+func checkRevertedRepository(n *testkit.Cluster) {
+	dir := n.Beside("reverted")
+	n.OK("repo", "add", "reverted", dir, "--hosts", "all", "--no-encrypt")
+	want := importRandom(n, "ledger", 1<<20)
+	n.OK("vm", "create", "books", "--volume", "ledger", "--memory", "64M")
+	first := strings.TrimSpace(n.OK("vm", "backup", "create", "books", "reverted"))
+	n.Must(exec.Command("cp", "-a", dir, dir+".then").Run())
+	changeVolume(n, "ledger", "write 0 4k")
+	n.OK("vm", "backup", "create", "books", "reverted")
+	n.Must(os.RemoveAll(dir))
+	n.Must(os.Rename(dir+".then", dir))
+
+	n.Fails("name it: "+first, "vm", "restore", "reverted", "books", "--into", "books")
+	n.Fails("the newest backup that was made there", "backup", "restore", "reverted", "ledger", "old-ledger")
+	n.Fails("the newest backup that was made there", "backup", "export", "reverted", "ledger", n.Beside("ledger.raw"))
+	n.OK("vm", "restore", "reverted", first, "--into", "books")
+	wantContents(n, "ledger", want)
+}
+
+func checkChangedTarget(n *testkit.Cluster) {
+	n.OK("volume", "create", "seen", "--size", "1M")
+	n.OK("vm", "create", "seen", "--volume", "seen", "--memory", "64M")
+	n.OK("vm", "backup", "create", "seen", "nas")
+	for kind, restore := range map[string]string{"volume": "backup", "vm": "vm"} {
+		tag := func() string {
+			return testkit.Decode[struct{ ETag string }](n.T, n.OK(kind, "show", "seen", "-o", "json")).ETag
+		}
+		before := tag()
+		n.OK(kind, "set", "seen", map[string]string{"volume": "--tag=changed=yes", "vm": "--cpus=2"}[kind])
+		n.Fails("has changed", restore, "restore", "nas", "seen", "--into", "seen", "--if-match", before)
+		n.OK(restore, "restore", "nas", "seen", "--into", "seen", "--if-match", tag())
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
@@ -36,6 +37,26 @@ func (s *Session) Matches(ctx context.Context, o Object, tags []string) (bool, e
 		}
 	}
 	return false, nil
+}
+
+// Seen is the condition of a request whose path does not name the object that it changes.
+type Seen struct {
+	ETag string `json:"etag,omitempty" flag:"if-match" doc:"do nothing unless the object that is changed still has this etag"`
+}
+
+// CheckSeen refuses unless there is no condition, or one object of one of the kinds is named and matches it.
+func (s *Session) CheckSeen(ctx context.Context, seen Seen, names []string, kinds ...string) error {
+	if seen.ETag == "" {
+		return nil
+	} else if len(names) != 1 {
+		return status.Errorf(status.Invalid, "an etag applies to one object: name exactly one")
+	}
+	for _, kind := range kinds {
+		if matches, err := s.Matches(ctx, Object{kind, names[0]}, []string{strings.Trim(seen.ETag, `"`)}); matches || err != nil {
+			return err
+		}
+	}
+	return status.Errorf(status.Conflict, "%s has changed or does not exist, so nothing was done: look at it again, and give its present etag", names[0])
 }
 
 // whole returns the volume or VM of a snapshot, or else o.

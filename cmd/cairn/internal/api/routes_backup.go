@@ -84,6 +84,7 @@ type newBackup struct {
 	named
 	backupops.BackupOptions
 	NewRepository bool `json:"newRepository,omitempty" flag:"new-repository" doc:"create a repository although the node's directory had another one before"`
+	Volatile      bool `json:"volatile,omitempty" flag:"volatile" doc:"create a repository although the node's directory is in memory"`
 }
 
 type restore struct {
@@ -119,7 +120,7 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]backupops.B
 
 func backUp(ctx context.Context, s *admin.Session, in newBackup) (made backupops.Backup, err error) {
 	err = backupops.Backups(s).Create(ctx, backupops.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
-		NewRepository: in.NewRepository,
+		NewRepository: in.NewRepository, Volatile: in.Volatile,
 		Open: func(create bool) (*backup.Repo, error) {
 			if create && in.Passphrase == "" {
 				return backupops.Backups(s).OpenOrCreate(ctx, in.Where, &backup.Passphrase{}, backupops.HTTPOption{})

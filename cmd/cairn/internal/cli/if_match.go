@@ -25,6 +25,7 @@ var conditional = map[string]string{
 	"network":             "vm network rm,vm network set",
 	"policy":              "protect pause,protect resume,protect rm,protect set",
 	"repository":          "repo rm,repo set",
+	"standby":             "standby rm",
 	"tenant":              "tenant rm,tenant set",
 	"host":                "host ban,host drain,host lost,host maintenance,host resume,host rm",
 	"store":               "store grow,store replace,store resume,store retire,store rm",

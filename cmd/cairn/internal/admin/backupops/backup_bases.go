@@ -19,11 +19,13 @@ import (
 
 // BaseOwner returns the owner of the snapshots that are the bases of backups in a repository. It
 // names the repository's location, and its id if it has one.
-func BaseOwner(repo *backup.Repo) string {
-	if id := repo.Identity().ID; id != "" {
-		return fmt.Sprintf("%s.%.16s", locationOwner(repo.String()), id)
+func BaseOwner(repo *backup.Repo) string { return ownerAt(repo.String(), repo.Identity().ID) }
+
+func ownerAt(location, id string) string {
+	if id != "" {
+		return fmt.Sprintf("%s.%.16s", locationOwner(location), id)
 	}
-	return locationOwner(repo.String())
+	return locationOwner(location)
 }
 
 // locationOwner returns the beginning of BaseOwner for any repository at a location.

@@ -3,6 +3,7 @@
 package backupops
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -156,7 +157,7 @@ func (r RepoRef) choose(ctx context.Context, name string) (b Backup, err error) 
 	}
 	err = r.Ask(ctx, "find", backupQuery{Name: name, Cluster: &own}, &b)
 	if err == nil && !ids.IsSnapshot(name) {
-		err = r.checkNewestExists(ctx, name, b)
+		err = cmp.Or(r.checkNewestExists(ctx, b.Name(), b.Name()), r.checkBaseExists(ctx, name, b.Name()))
 	}
 	return b, err
 }

@@ -12,10 +12,22 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// EncryptOptions are those of EncryptRepo.
+type EncryptOptions struct {
+	PassphraseOption
+	VolatileOption
+}
+
 // EncryptRepo creates an encrypted repository, converts an unencrypted one, or resumes an
 // interrupted conversion. No other process may write to the repository meanwhile. It does not
 // contact the cluster.
-func (s BackupService) EncryptRepo(ctx context.Context, repo string, passphrase *backup.Passphrase, force bool, o PassphraseOption) (*backup.Repo, error) {
+func (s BackupService) EncryptRepo(ctx context.Context, repo string, passphrase *backup.Passphrase, force bool, o EncryptOptions) (*backup.Repo, error) {
+	if repo != "" && isBareWord(repo) {
+		return nil, errBareWord(repo)
+	}
+	if err := o.checkLasting(repo); err != nil {
+		return nil, err
+	}
 	b, err := openBucket(repo, true)
 	if err != nil {
 		return nil, err

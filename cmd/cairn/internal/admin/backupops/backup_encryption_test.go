@@ -22,7 +22,7 @@ func TestEncryptRepo(t *testing.T) {
 	s := &admin.Session{Who: "me", Say: t.Logf, Progress: func(string, int64) admin.Progress { return noProgress{} }}
 	var phrases [2]string
 	for i := range phrases {
-		r, err := Backups(s).EncryptRepo(ctx, place, &backup.Passphrase{Text: "secret"}, false, PassphraseOption{AllowShortPassphrase: i == 0})
+		r, err := Backups(s).EncryptRepo(ctx, place, &backup.Passphrase{Text: "secret"}, false, EncryptOptions{AllowShortPassphrase: i == 0})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -36,7 +36,7 @@ func TestEncryptRepo(t *testing.T) {
 	if phrases[0] != phrases[1] {
 		t.Error("the second time it has another key")
 	}
-	if _, err := Backups(s).EncryptRepo(ctx, place, &backup.Passphrase{Text: "wrong"}, false, PassphraseOption{}); status.Of(err) != status.Permission {
+	if _, err := Backups(s).EncryptRepo(ctx, place, &backup.Passphrase{Text: "wrong"}, false, EncryptOptions{}); status.Of(err) != status.Permission {
 		t.Errorf("another passphrase: %v", err)
 	}
 	if _, err := OpenRepo(ctx, place, true, &backup.Passphrase{Text: phrases[0]}); err != nil {
@@ -46,10 +46,30 @@ func TestEncryptRepo(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(photos, "photo.jpg"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Backups(s).EncryptRepo(ctx, photos, &backup.Passphrase{Text: "secret"}, false, PassphraseOption{}); status.Of(err) != status.Exists {
+	if _, err := Backups(s).EncryptRepo(ctx, photos, &backup.Passphrase{Text: "secret"}, false, EncryptOptions{}); status.Of(err) != status.Exists {
 		t.Errorf("something else is there: %v", err)
 	}
 	if left, err := os.ReadDir(photos); err != nil || len(left) != 1 {
 		t.Errorf("it holds %v, %v", left, err)
+	}
+}
+
+func TestNoRepositoryIsCreatedByMistake(t *testing.T) {
+	t.Chdir(t.TempDir())
+	memory, err := os.MkdirTemp("/dev/shm", "repo")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(memory) })
+	s, secret := Backups(&admin.Session{}), &backup.Passphrase{Text: "long enough to be accepted"}
+	for place, want := range map[string]status.Kind{"typo": status.NotFound, memory: status.Conflict} {
+		if _, err := s.EncryptRepo(t.Context(), place, secret, false, EncryptOptions{}); status.Of(err) != want || holdsRepository(place) {
+			t.Fatalf("%s: %v", place, err)
+		}
+	}
+	for volatile, want := range map[bool]status.Kind{false: status.Conflict, true: status.OK} {
+		if err := s.checkLocation(t.Context(), memory, NewRepositoryOption{NewRepository: true, Volatile: volatile}); status.Of(err) != want {
+			t.Errorf("with --volatile=%v: %v", volatile, err)
+		}
 	}
 }

@@ -186,13 +186,34 @@ func (s BackupService) checkLocation(ctx context.Context, repo string, o NewRepo
 			return err
 		}
 	}
-	if strings.Contains(repo, "/") || repo == "." || repo == ".." || holdsRepository(repo) {
-		return nil
+	if !isBareWord(repo) {
+		return o.checkLasting(repo)
 	}
 	if _, err := s.Meta.Volume(ctx, repo); err == nil {
 		return status.Errorf(status.Invalid, "%s is a volume, and the last argument must be the backup repository: add it, or write ./%[1]s to create a directory of that name", repo)
 	}
+	return errBareWord(repo)
+}
+
+func isBareWord(repo string) bool {
+	return !strings.Contains(repo, "/") && repo != "." && repo != ".." && !holdsRepository(repo)
+}
+
+func errBareWord(repo string) error {
 	return status.Errorf(status.NotFound, "there is no repository %s: `cairn repo ls` lists them; to create one in a directory of that name, write ./%[1]s", repo)
+}
+
+// VolatileOption is part of the requests that may create a repository that is not registered.
+type VolatileOption struct {
+	Volatile bool `json:"-" flag:"volatile" doc:"create a repository although its directory is in memory"`
+}
+
+func (o VolatileOption) checkLasting(repo string) error {
+	dir, err := parseLocation(repo)
+	if err == nil && !o.Volatile && !IsS3(dir) && !holdsRepository(dir) && linux.InMemory(dir) {
+		err = status.Errorf(status.Conflict, "%s is on a file system in memory, so a reboot would destroy the backups: name another directory, or add --volatile for a test", dir)
+	}
+	return err
 }
 
 // registeredPrefix marks the name of a registered repository where a directory has the same name.
@@ -232,6 +253,7 @@ func (s RepositoryService) Resolve(ctx context.Context, repo string) (string, er
 // NewRepositoryOption is part of the requests for a backup to a directory that is not registered.
 type NewRepositoryOption struct {
 	NewRepository bool `json:"-" flag:"new-repository" doc:"create a repository although the directory had another one before"`
+	VolatileOption
 }
 
 // CheckNotUnmounted refuses a directory without a repository if the cluster knows that it had one: it is

@@ -99,6 +99,7 @@ func (r RestoreNewVM) vmArguments() (RestoreVM, error) {
 type RestoreIntoVolume struct {
 	Backup string `json:"backup" doc:"VOLUME@ID, or VOLUME for its latest backup"`
 	Into   string `json:"into" doc:"detached volume to overwrite"`
+	admin.Seen
 	OverwriteOption
 	volumeops.DecryptOption
 	CopyLimit

@@ -43,14 +43,53 @@ func (v verified) vanished(ctx context.Context, r RepoRef, selected string) (los
 	return lost, nil
 }
 
-// checkNewestExists refuses to take the newest backup of a volume from a repository that has lost a newer one.
-func (r RepoRef) checkNewestExists(ctx context.Context, volume string, newest Backup) error {
-	lost, err := verified{Intact: map[string]bool{newest.Name(): true}}.vanished(ctx, r, volume)
+// checkNewestExists refuses to take a backup as the newest of its series from a repository that has lost a newer one
+// of a policy. shown is its name for users.
+func (r RepoRef) checkNewestExists(ctx context.Context, newest, shown string) error {
+	series, _ := ids.ParseName(newest)
+	lost, err := verified{Intact: map[string]bool{newest: true}}.vanished(ctx, r, series)
 	if len(lost) > 0 {
 		err = status.Errorf(status.Corrupt, "%s lacks %s, a policy's newest backup: check that the repository is mounted and complete; to use the newest backup that it has, "+
-			"name it: %s", r.Name, lost[0].Backup, newest.Name())
+			"name it: %s", r.Name, lost[0].Backup, shown)
 	}
 	return err
+}
+
+// checkBaseExists is checkNewestExists for backups by hand, of which a volume keeps the newest one's snapshot. A second
+// snapshot belongs to a backup that is not complete yet.
+func (r RepoRef) checkBaseExists(ctx context.Context, volume, shown string) error {
+	if r.Meta == nil || !r.AsOf.IsZero() {
+		return nil
+	}
+	v, err := r.Meta.Volume(ctx, volume)
+	if status.Of(err) == status.NotFound {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	owner, err := r.baseOwner(ctx)
+	i := slices.IndexFunc(v.Layers, func(l *pb.Layer) bool { return isBase(l) && l.Owner == owner })
+	if err != nil || i < 0 {
+		return err
+	}
+	base := ids.SnapshotName(volume, strings.TrimPrefix(v.Layers[i].Name, backupSnapshot))
+	if newest, err := r.Show(ctx, volume); err != nil || newest.VolumeID != v.Id || newest.Name() == base {
+		return nil // the caller reports an error
+	}
+	lost, err := r.hasLost(ctx, base)
+	if lost {
+		err = status.Errorf(status.Corrupt, "%s lacks %s, the newest backup that was made there: unless you have deleted that, check that the repository is mounted and complete; "+
+			"to use the newest backup that it has, name it: %s", r, base, shown)
+	}
+	return err
+}
+
+func (r RepoRef) baseOwner(ctx context.Context) (string, error) {
+	if r.Repo != nil {
+		return BaseOwner(r.Repo), nil
+	}
+	row, err := Repositories(r.Session).get(ctx, r.Name)
+	return ownerAt(row.GetUrl(), row.GetId()), err
 }
 
 // hasLost reports whether the repository has neither the backup VOLUME@ID nor a newer one. With a newer

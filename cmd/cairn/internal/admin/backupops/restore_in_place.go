@@ -28,6 +28,7 @@ type RestoreInPlace struct {
 	Backup  string   `json:"backup" doc:"VM@ID, or VM for its latest backup"`
 	Into    string   `json:"into" doc:"stopped VM to overwrite"`
 	Without []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave as they are"`
+	admin.Seen
 	OverwriteOption
 	volumeops.DecryptOption
 	CopyLimit
@@ -118,6 +119,9 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done R
 	if err != nil {
 		return done, err
 	}
+	if err := r.CheckSeen(ctx, req.Seen, []string{req.Into}, "volume"); err != nil {
+		return done, err
+	}
 	args := RestoreInPlace{Backup: b.Name(), Into: req.Into, CopyLimit: req.CopyLimit}
 	if done, err = r.startInPlace(ctx, args, "volume", &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, nil); r.chooseAgain(ctx, req.Backup, b.Name(), err) {
 		return r.RestoreInto(ctx, req)
@@ -135,7 +139,7 @@ func (r RepoRef) checkRegistered() error {
 
 // startInPlace starts or joins the task, and follows it. what is "volume" or "VM".
 func (r RepoRef) startInPlace(ctx context.Context, req RestoreInPlace, what string, scope *pb.TaskScope, check func() error) (done RestoredInPlace, err error) {
-	scope.InPlace, scope.Repository = true, r.Name
+	scope.InPlace, scope.Repository, req.Seen = true, r.Name, admin.Seen{}
 	t, err := admin.Tasks(r.Session).Start(ctx, admin.TaskSpec{Kind: inPlaceKind, Arguments: inPlaceArguments{req, r.AsOf}, Scope: scope, Join: true, Check: check,
 		Summary: fmt.Sprintf("restore %s from %s into %s %s", req.Backup, r.Name, what, req.Into)})
 	if err != nil {

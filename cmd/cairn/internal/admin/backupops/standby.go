@@ -38,6 +38,7 @@ type Promote struct {
 	Names []string `json:"names,omitempty" doc:"VMs or volumes"`
 	All   bool     `json:"all,omitempty" flag:"all" doc:"all standbys, except those that were deleted at the source or demoted here"`
 	Force bool     `json:"force,omitempty" flag:"force" doc:"use the last complete point, without a final backup; this does not stop the other cluster"`
+	admin.Seen
 }
 
 // Demote selects the volumes and VMs to demote.
@@ -49,6 +50,7 @@ type Demote struct {
 	To         string   `json:"to,omitempty" flag:"to" doc:"id of the cluster that takes over"`
 	Repository string   `json:"repository,omitempty" flag:"repo" doc:"registered repository for the final backups (default: that of their policy)"`
 	Force      bool     `json:"force,omitempty" flag:"force" doc:"write no final backup, and keep the data in a held snapshot"`
+	admin.Seen
 }
 
 // loanPatience is how long a demotion waits for a backup to return a volume.
@@ -123,6 +125,9 @@ func (s StandbyService) Remove(ctx context.Context, r RemoveStandby) error {
 func (s StandbyService) Promote(ctx context.Context, r Promote) ([]health.Standby, error) {
 	if r.All == (len(r.Names) > 0) {
 		return nil, errNamesOrAll
+	}
+	if err := s.CheckSeen(ctx, r.Seen, r.Names, "standby"); err != nil {
+		return nil, err
 	}
 	if !r.Force {
 		if err := s.catchUp(ctx, r.Names); err != nil {
@@ -268,7 +273,7 @@ func (s StandbyService) Demote(ctx context.Context, r Demote) ([]health.Standby,
 		return nil, status.Errorf(status.Invalid, "specify either --to with the id of the cluster that takes over, or --force to write no final backup")
 	}
 	rep, err := Policies(s.Session).query(ctx, "", false)
-	if err = cmp.Or(checkClusterID(r.To), err); err != nil {
+	if err = cmp.Or(checkClusterID(r.To), err, s.CheckSeen(ctx, r.Seen, r.Names, "VM", "volume")); err != nil {
 		return nil, err
 	}
 	chosen, err := s.toDemote(ctx, r, rep)
@@ -392,5 +397,6 @@ func readStandby(ctx context.Context, s *admin.Session, name string) (any, error
 	if err != nil {
 		return nil, err
 	}
-	return admin.LookedUp(findStandby(all, name))
+	w, err := admin.LookedUp(findStandby(all, name))
+	return w.Settings(), err
 }

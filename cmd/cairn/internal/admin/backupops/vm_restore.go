@@ -120,7 +120,15 @@ func (r RepoRef) chooseManifest(ctx context.Context, req *RestoreVM) (m vmManife
 		return m, nil, err
 	}
 	m, original, err = parseManifest(req.Backup, content)
-	req.Backup = ids.SnapshotName(vm, m.ID)
+	newest := !ids.IsSnapshot(req.Backup)
+	if req.Backup = ids.SnapshotName(vm, m.ID); err == nil && newest {
+		err = r.checkNewestExists(ctx, manifestName(req.Backup), req.Backup)
+		for _, d := range m.Disks {
+			if volume, _ := ids.ParseName(d.Backup); err == nil && !d.leftOut() {
+				err = r.checkBaseExists(ctx, volume, req.Backup)
+			}
+		}
+	}
 	return m, original, err
 }
 

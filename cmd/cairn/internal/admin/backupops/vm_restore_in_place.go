@@ -45,6 +45,9 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 	if err != nil {
 		return done, err
 	}
+	if err := r.CheckSeen(ctx, req.Seen, []string{vm.Name}, "VM"); err != nil {
+		return done, err
+	}
 	scope := &pb.TaskScope{Vm: vm.Name}
 	for _, name := range state.VolumesOf(vm) {
 		scope.WriteVolumes = append(scope.WriteVolumes, volumes[name].Id)

@@ -123,6 +123,7 @@ func Restore(c *command.Cluster) *cobra.Command {
 	var r backupops.RestoreNewVolume
 	var into string
 	var overwrite backupops.OverwriteOption
+	var seen admin.Seen
 	cmd := &cobra.Command{
 		Use: "restore REPO VOLUME[@BACKUP] [NEW]", Short: "Restore a backup to a new volume, or into an existing one", Args: cobra.ExactArgs(3),
 		Long: `Restore a backup to a new volume. Without @BACKUP, the latest backup is restored, unless several
@@ -146,7 +147,7 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 				return err
 			}
 			if into != "" {
-				_, err := repo.RestoreInto(ctx, backupops.RestoreIntoVolume{Backup: args[1], Into: into, OverwriteOption: overwrite,
+				_, err := repo.RestoreInto(ctx, backupops.RestoreIntoVolume{Backup: args[1], Into: into, Seen: seen, OverwriteOption: overwrite,
 					Unencrypted: r.Unencrypted, CopyLimit: r.CopyLimit})
 				return err
 			}
@@ -155,7 +156,7 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 		}),
 		ValidArgsFunction: noCompletion,
 	}
-	command.IntoFlag(command.Bind(cmd, &r), &into, "volume", "bwlimit", "no-encrypt")
+	command.IntoFlag(command.Bind(cmd, &r), &into, &seen, "volume", "bwlimit", "no-encrypt")
 	command.Bind(cmd, &overwrite)
 	pass.Register(cmd.Flags())
 	return c.AsTask(c.WithVolume(arg.AsOfFlag(cmd), func(args []string) string { return into + strings.Join(args[2:], "") }))

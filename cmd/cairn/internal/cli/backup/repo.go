@@ -98,7 +98,7 @@ before 1.2.0 refuse the repository afterwards, and the upgrade cannot be undone.
 func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var out output.Flag
 	var breakLock, cancel bool
-	var o backupops.PassphraseOption
+	var o backupops.EncryptOptions
 	cmd := &cobra.Command{
 		Use: "encrypt REPO", Short: "Create an encrypted repository, or encrypt an existing one", Args: cobra.ExactArgs(1),
 		Annotations: command.Acts(),

@@ -7,11 +7,13 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 )
 
 // IntoFlag adds --into to a command with the arguments REPO BACKUP NEW, where it replaces NEW. Of the
 // flags that cmd has so far, only the listed ones can be combined with it. what is "volume" or "VM".
-func IntoFlag(cmd *cobra.Command, into *string, what string, compatible ...string) {
+func IntoFlag(cmd *cobra.Command, into *string, seen *admin.Seen, what string, compatible ...string) {
 	var others []*pflag.Flag
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if !slices.Contains(compatible, f.Name) {
@@ -19,9 +21,12 @@ func IntoFlag(cmd *cobra.Command, into *string, what string, compatible ...strin
 		}
 	})
 	cmd.Flags().StringVar(into, "into", "", "existing "+what+" to overwrite, instead of creating NEW")
+	Bind(cmd, seen)
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch i := slices.IndexFunc(others, func(f *pflag.Flag) bool { return f.Changed }); {
+		case cmd.Flags().Changed("if-match") && (seen.ETag == "" || *into == ""):
+			return Usagef("--if-match needs --into, and the etag of that %s", what)
 		case !cmd.Flags().Changed("into"):
 		case *into == "" || len(args) > 2:
 			return Usagef("name either a new %s, or an existing one with --into", what)

@@ -62,7 +62,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 			})
 		},
 	})
-	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "new-repository")
+	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "new-repository", "volatile")
 	command.BreakLockFlag(cmd, &r.BreakLock)
 	arg.Passphrase.CreateFlag(cmd)
 	return arg.Cluster.AsTask(cmd)
@@ -122,6 +122,7 @@ func restore(c *command.Cluster) *cobra.Command {
 	arg := &command.RepoArg{Cluster: c, Passphrase: &command.Passphrase{}}
 	var r backupops.RestoreNewVM
 	var into string
+	var seen admin.Seen
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "restore REPO VM[@BACKUP] [NEW]", Short: "Restore a backup to a new, stopped VM, or into an existing one", Args: cobra.RangeArgs(2, 3),
@@ -146,7 +147,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 					return err
 				}
 				if into != "" {
-					if _, err := repo.RestoreVMInto(ctx, backupops.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, OverwriteOption: backupops.OverwriteOption(r.Crossing),
+					if _, err := repo.RestoreVMInto(ctx, backupops.RestoreInPlace{Backup: r.Backup, Into: into, Seen: seen, Without: r.Without, OverwriteOption: backupops.OverwriteOption(r.Crossing),
 						Unencrypted: r.Unencrypted, CopyLimit: r.CopyLimit}); err != nil {
 						return err
 					}
@@ -161,7 +162,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 		},
 	})
 	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "trust-definition").MarkFlagsMutuallyExclusive("nic", "no-nics")
-	command.IntoFlag(cmd, &into, "VM", "across-tenants", "bwlimit", "no-encrypt", "without", "output")
+	command.IntoFlag(cmd, &into, &seen, "VM", "across-tenants", "bwlimit", "no-encrypt", "without", "output")
 	arg.Passphrase.Register(cmd.Flags())
 	return c.AsTask(arg.AsOfFlag(cmd))
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -80,12 +81,30 @@ func (m *clientMarks) await(ctx context.Context) error {
 	}
 	for {
 		err := m.h.meta.Witness(ctx)
+		if errors.Is(err, client.ErrNoWitness) {
+			err = m.witnessEmptyVolume(ctx)
+		}
 		if err == nil {
 			return nil
 		} else if linux.Sleep(ctx, clientMarkRetry) != nil {
 			return fmt.Errorf("no store has recorded it (%w): see `cairn status`", err)
 		}
 	}
+}
+
+// witnessEmptyVolume gives this host's stores the record of an attached volume, in a cluster that has no data yet.
+func (m *clientMarks) witnessEmptyVolume(ctx context.Context) error {
+	for _, v := range m.h.gw.Volumes() {
+		for _, s := range m.h.inUse.all() {
+			if s.pace() != paceHung {
+				s.AddVolume(v.ID())
+			}
+		}
+		if m.h.records.await(ctx, 0) == nil {
+			return nil
+		}
+	}
+	return client.ErrNoWitness
 }
 
 func (m *clientMarks) heard(rep *pb.RenewReply) {

@@ -84,12 +84,17 @@ type tcpSite struct {
 }
 
 func newTCPSite(t *testing.T) *tcpSite {
+	s := newEmptyTCPSite(t)
+	s.write("host-1")
+	return s
+}
+
+func newEmptyTCPSite(t *testing.T) *tcpSite {
 	t.Parallel()
 	s := &tcpSite{site: newSite(t)}
 	s.cfg = s.config("host-1", 1, s.path("store"))
 	s.cfg.NBDTCP = &config.NBDOverTCP{Listen: s.net + "2:10809", Clients: []config.NBDClient{{Name: config.AnyNBDClient, Volumes: []string{"*"}}}}
 	s.h = s.host(s.cfg)
-	s.write("host-1")
 	return s
 }
 
@@ -224,14 +229,26 @@ func TestStoreLearnsOfANewClientBeforeItIsServed(t *testing.T) {
 	}
 }
 
-func TestWitnessIsNeededUnlessNoStoreHasAVolume(t *testing.T) {
+func TestHostThatIsOffIsNoWitness(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	h := s.host(s.config("host-1", 1, s.path("store")))
-	s.must(s.admin.Witness(t.Context()))
 	s.write("host-1")
 	s.must(errors.Join(s.admin.Witness(t.Context()), h.Close()))
 	if s.admin.Witness(t.Context()) == nil {
 		t.Error("a store is said to be a witness while its host is off")
 	}
+}
+
+func TestClusterWithoutDataRemembersItsFirstClient(t *testing.T) {
+	s := newEmptyTCPSite(t)
+	_, err := s.admin.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 64 << 20, Replicas: 1}}})
+	s.must(errors.Join(err, serve(t, s.admin, "v", "host-1").Close()))
+	if s.open(10) != nbd.RepAck {
+		t.Fatal("the client is refused")
+	}
+	if s.reboot(nil); len(s.h.inUse.all()[0].knowledge(s.h.log).Moments) == 0 {
+		t.Error("the store could not prove a revert")
+	}
+	s.use(s.reconnect(s.cfg))
 }

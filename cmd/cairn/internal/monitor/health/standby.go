@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -30,6 +31,13 @@ type Standby struct {
 	Rival       string    `json:"rivalCluster,omitempty" doc:"ID of the other cluster of a split brain"`
 	Unprotected bool      `json:"unprotected" doc:"whether it is active and no policy backs it up"`
 	Omitted     string    `json:"omitted,omitempty" doc:"the VM's settings and disks that were not taken from the source"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
+}
+
+// Settings returns what its ETag covers. Updates from the source do not change that.
+func (s Standby) Settings() any {
+	return []any{s.ID, s.Kind, s.Name, s.Tenant, s.Generation, s.Policy, s.Successor, s.Rival}
 }
 
 // Label names the standby in a message or a table.
@@ -43,6 +51,8 @@ func ViewStandbys(all []*pb.StandbyStatus) []Standby {
 		out = append(out, Standby{ID: s.Id, Kind: map[bool]string{false: "volume", true: "vm"}[s.Vm], Name: s.Name, Tenant: st.Tenant, State: st.State,
 			Generation: s.Generation, Policy: s.Policy, Source: cmp.Or(s.Applied, s.Newest).GetCluster(), Backup: s.Applied.GetBackup(), Point: viewAge(st.Point),
 			Overdue: st.Overdue, Task: s.Task, Problem: st.Problem, Successor: s.Successor, Rival: s.Rival.GetCluster(), Unprotected: st.Unprotected, Omitted: s.Omitted})
+		w := &out[len(out)-1]
+		w.ETag, _ = etag.Hash(w.Settings()) // they hold nothing that JSON lacks
 	}
 	slices.SortStableFunc(out, func(a, b Standby) int { return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name)) })
 	return out

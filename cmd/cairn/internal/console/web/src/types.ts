@@ -1088,6 +1088,7 @@ export interface Space {
 
 export interface Standby {
   backup?: string;
+  etag?: string;
   generation: number;
   id: string;
   kind: string;
