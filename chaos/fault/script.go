@@ -172,7 +172,7 @@ func (r *Rule) parseFor(rest []string) error {
 	if !ok {
 		return invalid("unknown fault %q: use kill, pause, hold or another from `cairn chaos ls --faults`", r.Do)
 	}
-	if u.Hosts && strings.HasPrefix(r.Target, KindMeta) {
+	if u.Hosts && (r.Target == leader || strings.HasPrefix(r.Target+"-", KindMeta+"-")) {
 		return invalid("%s applies only to hosts, not to metadata nodes", r.Do)
 	}
 	if u.Metas && !strings.HasPrefix(r.Target, KindMeta) {

@@ -199,6 +199,9 @@ func (r *round) catchUp(ctx context.Context, id string, latest *volume, backup *
 	if int(seen.Replicas) == latest.replicas { // a volume without data has no record
 		v.replicas = latest.replicas
 	}
+	if seen.Tags["note"] == latest.tag {
+		v.tag = latest.tag
+	}
 	if seen.Tenant == latest.tenant {
 		v.tenant = latest.tenant
 	}

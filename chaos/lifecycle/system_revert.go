@@ -16,7 +16,7 @@ import (
 )
 
 // systemReverts are drawn together (queueEpisode). A script must not change between the two steps what no store records:
-// VMs, policies, tags, limits and machines. Nor may it purge a volume.
+// VMs, policies, limits and machines. Nor may it purge a volume.
 func systemReverts() []*operation {
 	return []*operation{
 		{name: "save-system-disks", event: saveSystemDisks},

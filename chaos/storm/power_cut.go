@@ -36,7 +36,7 @@ func (r *rig) hasOnlyReplica(ctx context.Context, host string) (bool, error) {
 			return false, status.Errorf(status.Unavailable, "it may have the only replica: %s", short(err))
 		}
 		inSync := slices.DeleteFunc(v.Members, func(m cluster.Member) bool { return !m.InSync })
-		if err == nil && len(inSync) == 1 && inSync[0].Host == host {
+		if err == nil && (copies == 1 || len(inSync) == 1) && slices.ContainsFunc(inSync, func(m cluster.Member) bool { return m.Host == host }) {
 			return true, nil
 		}
 	}

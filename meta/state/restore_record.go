@@ -6,6 +6,7 @@ package state
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -209,7 +210,10 @@ func (a *apply) vmWithDisk(v *pb.Volume) *pb.VM {
 // can end the sharing of an image, but not begin it. The caller stores the volume.
 func (a *apply) takeRecord(v, r *pb.Volume) {
 	if r.CreatedUnixNs != 0 && checkTags(r.Tags) == nil {
-		v.Tags, v.Unfinished = r.Tags, v.Unfinished && r.Tags[PartOfTag] != ""
+		task := v.Tags[UnfinishedTag] // the restore has set it
+		if v.Tags, v.Unfinished = maps.Clone(r.Tags), v.Unfinished && r.Tags[PartOfTag] != ""; task != "" {
+			setTag(v, UnfinishedTag, task)
+		}
 		v.SharedWith = sharedByBoth(v.SharedWith, r.SharedWith)
 	}
 	if v.ShrunkFrom > 0 && r.ShrunkFrom == 0 { // it was undone, or has become final

@@ -299,13 +299,13 @@ func TestStoredErasStayReadable(t *testing.T) {
 }
 
 func TestRecordBringsTagsAndEndsSharing(t *testing.T) {
-	v := &pb.Volume{Tags: map[string]string{"env": "test"}, SharedWith: []string{"acme", "globex"}}
+	v := &pb.Volume{Tags: map[string]string{"env": "test", UnfinishedTag: "7"}, SharedWith: []string{"acme", "globex"}}
 	(&apply{}).takeRecord(v, &pb.Volume{})
 	if v.Tags["env"] != "test" || len(v.SharedWith) != 2 {
 		t.Errorf("after a record of release 1.2.0: %v", v)
 	}
 	(&apply{}).takeRecord(v, &pb.Volume{CreatedUnixNs: 1, Tags: map[string]string{"env": "prod"}, SharedWith: []string{"acme", "initech"}})
-	if v.Tags["env"] != "prod" || len(v.SharedWith) != 1 || v.SharedWith[0] != "acme" {
+	if v.Tags["env"] != "prod" || v.Tags[UnfinishedTag] != "7" || len(v.SharedWith) != 1 || v.SharedWith[0] != "acme" {
 		t.Error(v)
 	}
 }

@@ -51,11 +51,11 @@ func findPlaintext(t *testing.T, root string, marks ...string) (found []string) 
 func encryptAfterKill(n *testkit.Cluster, repo, stored, secret string) string {
 	n.T.Helper()
 	before := len(dataObjects(n.T, stored))
-	cmd := n.StartCommand("repo", "encrypt", repo, "--passphrase-file", secret)
+	cmd := n.StartCommand("repo", "encrypt", repo, "--volatile", "--passphrase-file", secret)
 	testkit.Until(n.T, "some of it is encrypted", func() bool { return len(dataObjects(n.T, stored)) > before })
 	n.KillCommand(cmd)
 	n.OK("volume", "backup", "verify", repo) // still readable without a passphrase
-	return n.OK("repo", "encrypt", repo, "--passphrase-file", secret)
+	return n.OK("repo", "encrypt", repo, "--volatile", "--passphrase-file", secret)
 }
 
 // Encrypting a repository keeps its backups, the next backup is still incremental, and the stored

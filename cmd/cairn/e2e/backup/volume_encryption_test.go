@@ -57,7 +57,7 @@ func TestImportAndRestoreEncrypt(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, args := range [][]string{
-		{"repo", "encrypt", repo},
+		{"repo", "encrypt", repo, "--volatile"},
 		{"repo", "passphrase", repo, "--new-passphrase-file", short},
 		{"repo", "add", "new", filepath.Join(base, "new"), "--hosts", "all"},
 	} {

@@ -187,12 +187,33 @@ func (s BackupService) checkLocation(ctx context.Context, repo string, o NewRepo
 		}
 	}
 	if !isBareWord(repo) {
-		return o.checkLasting(repo)
+		if err := o.checkLasting(repo); err != nil && !s.storesAreInMemory(ctx) {
+			return err
+		}
+		return nil
 	}
 	if _, err := s.Meta.Volume(ctx, repo); err == nil {
 		return status.Errorf(status.Invalid, "%s is a volume, and the last argument must be the backup repository: add it, or write ./%[1]s to create a directory of that name", repo)
 	}
 	return errBareWord(repo)
+}
+
+// storesAreInMemory reports whether the cluster is a temporary one on this machine, whose backups need not outlast it.
+func (s BackupService) storesAreInMemory(ctx context.Context) (all bool) {
+	if s.Meta == nil {
+		return false
+	}
+	hosts, _ := s.Meta.Hosts(ctx) // without them, the refusal stands
+	for _, h := range hosts {
+		for _, st := range h.Stores {
+			path := st.Store.GetDisk().GetPath()
+			if _, err := os.Stat(path); err != nil || !linux.InMemory(path) {
+				return false
+			}
+			all = true
+		}
+	}
+	return all
 }
 
 func isBareWord(repo string) bool {

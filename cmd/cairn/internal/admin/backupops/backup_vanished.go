@@ -55,8 +55,7 @@ func (r RepoRef) checkNewestExists(ctx context.Context, newest, shown string) er
 	return err
 }
 
-// checkBaseExists is checkNewestExists for backups by hand, of which a volume keeps the newest one's snapshot. A second
-// snapshot belongs to a backup that is not complete yet.
+// checkBaseExists is checkNewestExists for backups by hand, of which a volume keeps the newest one's snapshot.
 func (r RepoRef) checkBaseExists(ctx context.Context, volume, shown string) error {
 	if r.Meta == nil || !r.AsOf.IsZero() {
 		return nil
@@ -68,16 +67,19 @@ func (r RepoRef) checkBaseExists(ctx context.Context, volume, shown string) erro
 		return err
 	}
 	owner, err := r.baseOwner(ctx)
-	i := slices.IndexFunc(v.Layers, func(l *pb.Layer) bool { return isBase(l) && l.Owner == owner })
-	if err != nil || i < 0 {
+	bases := slices.DeleteFunc(v.Layers, func(l *pb.Layer) bool { return !isBase(l) || l.Owner != owner })
+	if err != nil || len(bases) == 0 {
 		return err
 	}
-	base := ids.SnapshotName(volume, strings.TrimPrefix(v.Layers[i].Name, backupSnapshot))
+	base := ids.SnapshotName(volume, strings.TrimPrefix(bases[len(bases)-1].Name, backupSnapshot))
 	if newest, err := r.Show(ctx, volume); err != nil || newest.VolumeID != v.Id || newest.Name() == base {
 		return nil // the caller reports an error
 	}
-	lost, err := r.hasLost(ctx, base)
-	if lost {
+	if lost, err := r.hasLost(ctx, base); !lost {
+		return err
+	}
+	all, err := r.Backups(ctx, volume)
+	if err == nil && !slices.ContainsFunc(all, func(b Backup) bool { return b.Name() == base }) { // otherwise it is not complete yet
 		err = status.Errorf(status.Corrupt, "%s lacks %s, the newest backup that was made there: unless you have deleted that, check that the repository is mounted and complete; "+
 			"to use the newest backup that it has, name it: %s", r, base, shown)
 	}

@@ -170,7 +170,7 @@ func (s VolumeService) checkNewOwner(ctx context.Context, volume, tenant string)
 		if err != nil {
 			return err
 		} else if has != "" && has != tenant {
-			return status.Errorf(status.Held, "volume %s is a disk of VM %s of tenant %s, whose users could read the data of tenant %s: remove it from that VM, or add --across-tenants",
+			return status.Errorf(status.Held, "volume %s is a disk of VM %s, which has the data of tenant %s, whose users could read the data of tenant %s: remove it from that VM, or add --across-tenants",
 				v.Name, vm.Name, has, tenant)
 		}
 	}
