@@ -250,5 +250,8 @@ func TestClusterWithoutDataRemembersItsFirstClient(t *testing.T) {
 	if s.reboot(nil); len(s.h.inUse.all()[0].knowledge(s.h.log).Moments) == 0 {
 		t.Error("the store could not prove a revert")
 	}
-	s.use(s.reconnect(s.cfg))
+	dev := s.reconnect(s.cfg) // the store becomes a member of a volume that it knows
+	_, err = dev.WriteAt(siteText, 0)
+	s.must(err)
+	s.use(dev)
 }
