@@ -14,7 +14,7 @@ import (
 )
 
 // BenchmarkGuest runs three hosts in this process, so that one profile covers the whole data path.
-// `make profile` saves that for the compiler. The volume is twice as large as the read cache.
+// The volume is twice as large as the read cache.
 func BenchmarkGuest(b *testing.B) {
 	testenv.Programs(b, "fio")
 	admin, _ := startHosts(b, 3, func(c *config.Host) { c.Stores[0].Size, c.ReadCache = "64G", "128M" })
