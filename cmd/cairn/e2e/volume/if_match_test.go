@@ -77,5 +77,6 @@ func TestChangesNameWhatTheySaw(t *testing.T) {
 	c.Fails("has changed", "volume", "rm", "swapped", "--if-match", seen)
 	c.Refuses("exactly one volume", "volume", "rm", "swapped", "old", "--if-match", seen)
 	c.Refuses("is empty", "volume", "rm", "swapped", "--if-match", "")
+	c.Refuses("is empty", "standby", "promote", "swapped", "--if-match", "")
 	ok("volume show swapped")
 }

@@ -44,6 +44,14 @@ func addConditions(c *command.Cluster, root *cobra.Command) {
 		if kind := kinds[command.Canonical(cmd)]; kind != "" && cmd.RunE != nil {
 			addCondition(c, cmd, kind)
 		}
+		if tag, run := cmd.Flags().Lookup("if-match"), cmd.RunE; tag != nil { // also that of a request with admin.Seen
+			cmd.RunE = func(cmd *cobra.Command, args []string) error {
+				if tag.Changed && tag.Value.String() == "" {
+					return command.Usagef("--if-match is empty: give the object's etag")
+				}
+				return run(cmd, args)
+			}
+		}
 	})
 }
 
@@ -55,8 +63,6 @@ func addCondition(c *command.Cluster, cmd *cobra.Command, kind string) {
 		switch takesList := how.Removes && !how.Part; {
 		case !cmd.Flags().Changed("if-match"):
 			return run(cmd, args)
-		case *tag == "":
-			return command.Usagef("--if-match is empty: give the %s's etag", kind)
 		case len(args) == 0 || takesList && len(args) > 1:
 			return command.Usagef("--if-match needs exactly one %s", kind)
 		}
