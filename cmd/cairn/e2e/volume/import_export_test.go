@@ -98,7 +98,7 @@ func TestImportRefusesBadImages(t *testing.T) {
 		}
 	})
 	n.Refuses("no space left on device", "volume", "export", "odd", filepath.Join(at("small"), "x"))
-	n.Refuses("no space left on device", "volume", "backup", "odd", filepath.Join(at("small"), "repo"))
+	n.Refuses("no space left on device", "volume", "backup", "odd", filepath.Join(at("small"), "repo"), "--volatile")
 	left, err := filepath.Glob(filepath.Join(at("small"), "[^r]*"))
 	if err != nil || len(left) > 0 {
 		t.Fatalf("left on the full disk: %v, %v", left, err)
