@@ -77,7 +77,7 @@ func (s faultSockets) serve(faults *retry.Set) (stop func(detached bool) error, 
 				continue
 			}
 			_, _ = io.WriteString(c, faults.Lines()) // it fits the socket's buffer, and the reader may have left
-			_ = c.Close()                            // the client reports an incomplete exchange
+			_ = c.Close()                            // closing a socket discards nothing that was written
 		}
 	}()
 	return func(detached bool) error {
