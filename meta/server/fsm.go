@@ -48,7 +48,7 @@ type fsm struct {
 	swap   sync.RWMutex
 	half   sync.RWMutex
 	db     *badger.DB
-	broken bool // a restore failed partway; only another restore may follow
+	broken bool // db is closed, or a restore failed partway and only another one may follow
 
 	knows uint32                 // the newest state version that this binary supports
 	fatal func(error)            // stops the node

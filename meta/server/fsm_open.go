@@ -109,6 +109,7 @@ func (f *fsm) beginClock() {
 func (f *fsm) close() error {
 	f.halt()
 	defer f.lockAll()()
+	f.broken = true
 	return errors.Join(f.db.Close(), unlock(f.lock))
 }
 

@@ -74,6 +74,8 @@ type Server struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
+	filesClosed atomic.Bool
+
 	raft               atomic.Pointer[raft.Raft] // nil until raft is started
 	trans              *transport                // set before raft
 	verify             verifier

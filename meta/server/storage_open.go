@@ -228,19 +228,20 @@ func (s *Server) soundSnapshots(whole uint64) ([]*raft.SnapshotMeta, error) {
 		"that far", s.dir.path, whole)
 }
 
+// closeFiles leaves the fields set, because the daemon may still ask a closed server for its status.
 func (s *Server) closeFiles() (err error) {
+	if s.filesClosed.Swap(true) {
+		return nil
+	}
 	err = s.dials.close()
 	if s.fsm != nil {
 		err = errors.Join(err, s.fsm.close())
-		s.fsm = nil
 	}
 	if s.bolt != nil {
 		err = errors.Join(err, s.bolt.Close())
-		s.bolt = nil
 	}
 	if s.dir != nil {
 		err = errors.Join(err, s.dir.close())
-		s.dir = nil
 	}
 	return err
 }
