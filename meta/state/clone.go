@@ -76,6 +76,9 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 	if a.kv.Get(key(tName, op.Name)) != nil {
 		return nil, status.Errorf(status.Exists, "volume %s already exists: choose another name", op.Name)
 	}
+	if err := a.checkNameFree("volume", op.Name, false); err != nil {
+		return nil, err
+	}
 	if n := len(ancestors(a.kv, o)); n >= MaxCloneDepth {
 		return nil, status.Errorf(status.TooBig, "volume %s is at the end of a chain of %d clones, which is the limit: copy %[1]s@%[3]s with `cairn volume export` and "+
 			"`cairn volume import`; or delete the volume's snapshots, run `cairn volume flatten %[1]s`, and clone a new snapshot", o.Name, n, l.Name)

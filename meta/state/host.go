@@ -143,6 +143,9 @@ func (a *apply) registerHost(op *pb.RegisterHost) (*pb.Result, error) {
 		return nil, err
 	}
 	old := HostByName(a.kv, h.Name)
+	if err := a.checkNameFree("host", h.Name, old != nil); err != nil {
+		return nil, err
+	}
 	if old == nil && !hasKey(a.kv, HostKind+h.Name, h.Key) {
 		t, err := a.checkJoin(h.Name, op.JoinToken)
 		if err != nil {

@@ -297,6 +297,12 @@ func (a *apply) addIdentity(t *pb.Trust, id *pb.Identity) error {
 			return status.Errorf(status.Exists, "%s %s already exists with another key: if that key was lost, `cairn %s --for %s` lets it rejoin with a new one", kind, name, tokenCommands[kind], name)
 		}
 	}
+	if IsPerson(id.Name) {
+		has := slices.ContainsFunc(t.Keys, func(k *pb.Identity) bool { return k.Name == id.Name && k.RemovedUnixNs == 0 })
+		if err := a.checkNameFree("account", name, has); err != nil {
+			return err
+		}
+	}
 	return appendKey(t, proto.CloneOf(id))
 }
 

@@ -63,6 +63,9 @@ func (a *apply) putNetwork(op *pb.PutNetwork) (*pb.Result, error) {
 	case old != nil && (old.Bridge != n.Bridge || old.Vlan != n.Vlan) && a.vmOn(old) != "":
 		return nil, status.Errorf(status.Held, "VM %s has an address in network %s, so the network must stay on %s", a.vmOn(old), old.Name, describeLink(old.Bridge, old.Vlan))
 	}
+	if err := a.checkNameFree("network", n.Name, old != nil); err != nil {
+		return nil, err
+	}
 	put(a.kv, key(tNetwork, n.Name), n)
 	if !proto.Equal(old, n) {
 		a.event("network %s: %s, %s", n.Name, describeLink(n.Bridge, n.Vlan), strings.Join(n.Subnets, ", "))

@@ -35,6 +35,9 @@ func (a *apply) putNotifyTarget(op *pb.PutNotifyTarget) (*pb.Result, error) {
 		return nil, badName("notification target", t.Name)
 	}
 	old, verb := one[pb.NotifyTarget](a.kv, notifyTargetKey(t.Name)), "changed"
+	if err := a.checkNameFree("notification target", t.Name, old != nil); err != nil {
+		return nil, err
+	}
 	switch {
 	case !slices.Contains([]string{"mail", "webhook"}, t.Kind):
 		return nil, status.Errorf(status.Invalid, "notification target %s must be for mail or a webhook", t.Name)

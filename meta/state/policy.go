@@ -179,7 +179,7 @@ func (a *apply) putPolicy(op *pb.PutPolicy) (*pb.Result, error) {
 	if err := policy.Check(p); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(checkSelectorNames(p.Selector), a.checkPolicyRepository(p), a.checkFollower(p, old), a.checkPolicyRoom(p, old)); err != nil {
+	if err := cmp.Or(a.checkNameFree("policy", p.Name, old != nil), checkSelectorNames(p.Selector), a.checkPolicyRepository(p), a.checkFollower(p, old), a.checkPolicyRoom(p, old)); err != nil {
 		return nil, err
 	}
 	p.Revision, p.ChangedClockNs, p.Former = next(a.kv, policyChanges), a.clock, policy.Former(old, p, a.clock)

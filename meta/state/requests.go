@@ -1,5 +1,4 @@
-// This file keeps what the nodes share about HTTP requests: idempotency keys, and the locks of
-// conditional requests.
+// This file keeps the expiring records of requests, and with them idempotency keys.
 
 package state
 
@@ -15,6 +14,7 @@ import (
 //
 //	K k owner 0 key(32)             pb.RequestRecord of an idempotency key
 //	K l kind/name                   pb.RequestRecord of a lock
+//	K n kind/name@snap 0 attempt    pb.RequestRecord of a name that a lock reserves
 //	K o owner 0 expiry(8) key(32)   empty: an owner's idempotency keys, oldest first
 //	K t expiry(8) record's name     its key in the index above, if it has one
 const tRequest = 'K'
@@ -27,7 +27,7 @@ const (
 	requestAge      = 24 * time.Hour
 	maxOwnRequests  = 1000 // beyond this, the owner loses its oldest record that is not running
 	requestHash     = 32   // bytes of a key or fingerprint, and at most of an attempt
-	expiredPerSweep = 16   // each command adds at most one record, so the sweeps keep up
+	expiredPerSweep = 16   // each record is added with a sweep, so the sweeps keep up
 )
 
 func (a *apply) recordRequest(op *pb.RecordRequest) (*pb.Result, error) {
@@ -76,35 +76,6 @@ func (a *apply) makeRoomForRequest() error {
 		}
 	}
 	return status.Errorf(status.TooBig, "you have %d requests with an idempotency key in progress: wait for some of them", maxOwnRequests)
-}
-
-func (a *apply) lockObject(op *pb.LockObject) (*pb.Result, error) {
-	if !validAttempt(op.GetAttempt()) || len(op.Kind)+len(op.Name) > 4*maxNameBytes {
-		return nil, status.Errorf(status.Invalid, "a lock needs an attempt, and a name of at most %d bytes", 4*maxNameBytes)
-	}
-	name := key(tRequest, "l", op.Kind, "/", op.Name)
-	switch r := a.liveRequest(name); {
-	case r != nil && !bytes.Equal(r.Attempt, op.Attempt):
-		return nil, status.Errorf(status.Held, "another conditional request is changing %s %s: retry when it has finished", op.Kind, op.Name)
-	case op.Release:
-		a.dropRequest(name)
-	default:
-		a.putRequest(name, &pb.RequestRecord{Attempt: op.Attempt, ExpiresClockNs: a.clock + int64(RequestLease)}, []byte{})
-	}
-	return &pb.Result{}, nil
-}
-
-// lock lets a tenant's users lock only their own objects. An attempt keeps control of its lock after
-// it has removed or renamed the object.
-func (s scope) lock(op *pb.LockObject) error {
-	check := map[string]func(string) error{"volume": s.volume, "VM": s.vm, "policy": s.policy}[op.GetKind()]
-	if check == nil {
-		return s.adminOnly("this")
-	}
-	if r := one[pb.RequestRecord](s.kv, key(tRequest, "l", op.Kind, "/", op.Name)); r != nil && bytes.Equal(r.Attempt, op.Attempt) {
-		return nil
-	}
-	return check(op.Name)
 }
 
 // liveRequest returns a record, or nil if there is none or it has expired.

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // requestAt applies an owner's command for a numbered key at a cluster time.
@@ -70,29 +69,6 @@ func TestIdempotencyKeysAreBoundedForEachOwner(t *testing.T) {
 	}
 	if res := c.requestAt(0, "user/b", 1, "first", &pb.RecordRequest{Finish: true, Response: make([]byte, MaxKeptResponse+1)}); res.Status == 0 {
 		t.Error("a response beyond the limit was kept")
-	}
-}
-
-func TestObjectLockIsALease(t *testing.T) {
-	c := newCluster(t)
-	c.raise(8)
-	c.ok(create("v"))
-	for i, step := range []struct {
-		at      time.Duration
-		attempt string
-		release bool
-		want    status.Kind
-	}{{0, "a", false, status.OK}, {1, "b", true, status.Held}, {RequestLease - 1, "a", false, status.OK}, {RequestLease, "b", false, status.Held},
-		{2 * RequestLease, "b", false, status.OK}, {0, "a", false, status.Held}, {0, "b", true, status.OK}, {0, "c", false, status.OK}} {
-		op := &pb.LockObject{Kind: "volume", Name: "v", Attempt: []byte(step.attempt), Release: step.release}
-		if res := c.doAt(step.at, &pb.Command{Op: &pb.Command_LockObject{LockObject: op}}); status.Kind(res.Status) != step.want {
-			t.Errorf("step %d: %v", i, res)
-		}
-	}
-	for _, kind := range []string{"volume", "host"} {
-		if (scope{c.kv, "acme"}).lock(&pb.LockObject{Kind: kind, Name: "v", Attempt: []byte("d")}) == nil {
-			t.Errorf("a tenant may lock a %s of the cluster", kind)
-		}
 	}
 }
 

@@ -129,7 +129,7 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 		case c.SizeBytes > MaxVolumeSize && FormatOf(a.kv) >= 7: // the size of a clone would make its tenant's sum wrap around
 			return nil, checkSize(c.SizeBytes)
 		}
-		if err := a.checkShare(v, OwnerOf(&pb.Layer{Name: op.Name, Owner: owner}), len(v.Layers)); err != nil {
+		if err := cmp.Or(a.checkSnapshotNameFree("volume", v.Name, op.Name), a.checkShare(v, OwnerOf(&pb.Layer{Name: op.Name, Owner: owner}), len(v.Layers))); err != nil {
 			return nil, err
 		}
 		l.Owner, l.Holds, l.Description = owner, slices.Clone(holds), description

@@ -19,7 +19,7 @@ func (a *apply) checkTenant(name string) error {
 	if name == "" || FormatOf(a.kv) < 6 || a.kv.Get(key(tTenant, name)) != nil {
 		return nil
 	}
-	return CheckTenant(Tenants(a.kv), name, FormatOf(a.kv) >= 9)
+	return cmp.Or(a.checkNameFree("tenant", name, false), CheckTenant(Tenants(a.kv), name, FormatOf(a.kv) >= 9))
 }
 
 // CheckTenant refuses an unknown tenant if others have quotas or, with keys set, encryption keys. A
@@ -114,7 +114,7 @@ func (a *apply) setTenant(op *pb.SetTenant) (*pb.Result, error) {
 	}
 	k := key(tTenant, op.Tenant)
 	t := cmp.Or(one[pb.Tenant](a.kv, k), &pb.Tenant{Name: op.Tenant})
-	if err := checkQos(&pb.Qos{BytesPerSecondMax: op.GetBytesPerSecondMax()}); err != nil {
+	if err := cmp.Or(a.checkNameFree("tenant", t.Name, a.kv.Get(k) != nil), checkQos(&pb.Qos{BytesPerSecondMax: op.GetBytesPerSecondMax()})); err != nil {
 		return nil, err
 	}
 	t.LogicalQuotaBytes, t.PhysicalQuotaBytes = op.LogicalQuotaBytes, op.PhysicalQuotaBytes

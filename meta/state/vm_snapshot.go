@@ -150,7 +150,7 @@ func (a *apply) makeRoomForSnapshot(vm *pb.VM, name string) error {
 	if count >= maxVMSnapshots {
 		return status.Errorf(status.TooBig, "VM %s has reached the limit of %d snapshots: delete some with `cairn vm snapshot rm`", vm.Name, maxVMSnapshots)
 	}
-	return nil
+	return a.checkSnapshotNameFree("VM", vm.Name, name)
 }
 
 // identify gives a VM its id, if it has none yet. That is not a change of its definition.

@@ -37,6 +37,9 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 	if op.Revision != 0 && op.Revision != old.GetRevision() {
 		return nil, status.Errorf(status.Conflict, "VM %s was changed concurrently (revision %d, not %d): retry", vm.Name, old.GetRevision(), op.Revision)
 	}
+	if err := a.checkNameFree("VM", vm.Name, old != nil); err != nil {
+		return nil, err
+	}
 	vm = proto.Clone(vm).(*pb.VM)
 	vm.CreatedUnixNs = a.now
 	if old != nil {

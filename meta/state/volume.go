@@ -124,7 +124,9 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	if op.Tenant != "" && !validName(op.Tenant) {
 		return nil, badName("tenant", op.Tenant)
 	}
-	if err := a.checkTenant(op.Tenant); err != nil { // still create the tenant, as earlier versions did, but log it
+	if err := a.checkTenant(op.Tenant); status.Of(err) == status.Held {
+		return nil, err
+	} else if err != nil { // still create the tenant, as earlier versions did, but log it
 		a.event("volume %s created tenant %s, which has no quota although other tenants do", op.Name, op.Tenant)
 	}
 	v.ChunkBytes = cmp.Or(v.ChunkBytes, ids.DefaultChunkBytes)
@@ -157,6 +159,9 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	for _, name := range names {
 		if a.kv.Get(key(tName, name)) != nil {
 			return nil, status.Errorf(status.Exists, "volume %s already exists: choose another name", name)
+		}
+		if err := a.checkNameFree("volume", name, false); err != nil {
+			return nil, err
 		}
 	}
 	if err := cmp.Or(a.legacyQuota(v.Tenant, n*v.SizeBytes, 0), a.checkThick(n*chargeOf(v).thick, 0)); err != nil {
@@ -202,6 +207,9 @@ func (a *apply) renameVolume(op *pb.RenameVolume) (*pb.Result, error) {
 	}
 	if op.Name != v.Name && a.kv.Get(key(tName, op.Name)) != nil {
 		return nil, status.Errorf(status.Exists, "volume %s already exists: choose another name", op.Name)
+	}
+	if err := a.checkNameFree("volume", op.Name, op.Name == v.Name); err != nil {
+		return nil, err
 	}
 	old := v.Name
 	if old != op.Name && FormatOf(a.kv) >= 3 { // clients know a volume by its name, and would not find it when they reconnect

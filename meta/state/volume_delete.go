@@ -152,6 +152,9 @@ func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 	if a.kv.Get(key(tName, name)) != nil {
 		return nil, status.Errorf(status.Exists, "volume %s already exists: undelete the deleted one under another name", name)
 	}
+	if err := a.checkNameFree("volume", name, false); err != nil {
+		return nil, err
+	}
 	if v.PurgeUnixNs <= a.now {
 		return nil, status.Errorf(status.NotFound, "volume %s cannot be undeleted: its purge began at %s", v.Name, stamp(v.PurgeUnixNs))
 	}

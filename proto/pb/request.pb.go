@@ -203,12 +203,15 @@ func (x *RecordRequest) GetRelease() bool {
 }
 
 // LockObject takes, renews or releases a lease that excludes other conditional requests for an object.
+// From state version 9 on, it also keeps any other object from taking the name.
 type LockObject struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Attempt       []byte                 `protobuf:"bytes,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Release       bool                   `protobuf:"varint,4,opt,name=release,proto3" json:"release,omitempty"`
+	Shared        bool                   `protobuf:"varint,5,opt,name=shared,proto3" json:"shared,omitempty"`    // it excludes nobody, and only reserves the name
+	Snapshot      string                 `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // of the object; its name is reserved too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -271,11 +274,25 @@ func (x *LockObject) GetRelease() bool {
 	return false
 }
 
+func (x *LockObject) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
+func (x *LockObject) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
 var File_proto_pb_request_proto protoreflect.FileDescriptor
 
 const file_proto_pb_request_proto_rawDesc = "" +
 	"\n" +
-	"\x16proto/pb/request.proto\x12\bcairn.v1\"\xf1\x01\n" +
+	"\x16proto/pb/request.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\xf1\x01\n" +
 	"\rRequestRecord\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\fR\aattempt\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12(\n" +
@@ -290,13 +307,15 @@ const file_proto_pb_request_proto_rawDesc = "" +
 	"\vfingerprint\x18\x03 \x01(\fR\vfingerprint\x12\x16\n" +
 	"\x06finish\x18\x04 \x01(\bR\x06finish\x12\x1a\n" +
 	"\bresponse\x18\x05 \x01(\fR\bresponse\x12\x18\n" +
-	"\arelease\x18\x06 \x01(\bR\arelease\"h\n" +
+	"\arelease\x18\x06 \x01(\bR\arelease\"\xa8\x01\n" +
 	"\n" +
 	"LockObject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\fR\aattempt\x12\x18\n" +
-	"\arelease\x18\x04 \x01(\bR\areleaseB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\arelease\x18\x04 \x01(\bR\arelease\x12\x1c\n" +
+	"\x06shared\x18\x05 \x01(\bB\x04\xe8\xf0\x1b\tR\x06shared\x12 \n" +
+	"\bsnapshot\x18\x06 \x01(\tB\x04\xf0\xf0\x1b\tR\bsnapshotB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_request_proto_rawDescOnce sync.Once
@@ -329,6 +348,7 @@ func file_proto_pb_request_proto_init() {
 	if File_proto_pb_request_proto != nil {
 		return
 	}
+	file_proto_pb_version_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

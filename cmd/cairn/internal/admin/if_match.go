@@ -25,8 +25,8 @@ const (
 // AnyTag matches every object that exists.
 const AnyTag = "*"
 
-// Matches reports whether an object has one of the tags. A snapshot also matches those of its volume or VM.
-func (s *Session) Matches(ctx context.Context, o Object, tags []string) (bool, error) {
+// matches reports whether an object has one of the tags. A snapshot also matches those of its volume or VM.
+func (s *Session) matches(ctx context.Context, o Object, tags []string) (bool, error) {
 	for _, o := range slices.Compact([]Object{o.whole(), o}) {
 		tag, err := s.Fingerprint(ctx, o)
 		if status.Of(err) == status.NotFound {
@@ -45,6 +45,7 @@ type Seen struct {
 }
 
 // CheckSeen refuses unless there is no condition, or one object of one of the kinds is named and matches it.
+// It takes no lock, so the caller looks the object up first, and then acts on its id.
 func (s *Session) CheckSeen(ctx context.Context, seen Seen, names []string, kinds ...string) error {
 	if seen.ETag == "" {
 		return nil
@@ -52,7 +53,7 @@ func (s *Session) CheckSeen(ctx context.Context, seen Seen, names []string, kind
 		return status.Errorf(status.Invalid, "an etag applies to one object: name exactly one")
 	}
 	for _, kind := range kinds {
-		if matches, err := s.Matches(ctx, Object{kind, names[0]}, []string{strings.Trim(seen.ETag, `"`)}); matches || err != nil {
+		if matches, err := s.matches(ctx, Object{kind, names[0]}, []string{strings.Trim(seen.ETag, `"`)}); matches || err != nil {
 			return err
 		}
 	}
@@ -70,10 +71,11 @@ func (o Object) whole() Object {
 
 // LockIfMatches waits for an object's lock, and keeps it if the object matches. Of two conditional changes, on any
 // machines, the second therefore sees what the first has done. The returned context ends if the lock may expire.
+// Until unlock, no other object can take the name. A shared lock does only that, and waits for nobody.
 // unlock is nil if the object does not match.
-func (s *Session) LockIfMatches(ctx context.Context, o Object, tags []string) (_ context.Context, unlock func(), err error) {
+func (s *Session) LockIfMatches(ctx context.Context, o Object, tags []string, shared bool) (_ context.Context, unlock func(), err error) {
 	ctx, cancel := context.WithCancel(ctx)
-	release, err := s.lock(ctx, o.whole(), cancel)
+	release, err := s.lock(ctx, o, shared, cancel)
 	if err != nil {
 		if cancel(); status.Of(err) == status.NotFound {
 			err = nil
@@ -84,7 +86,7 @@ func (s *Session) LockIfMatches(ctx context.Context, o Object, tags []string) (_
 		release()
 		cancel()
 	}
-	if matches, err := s.Matches(ctx, o, tags); !matches {
+	if matches, err := s.matches(ctx, o, tags); !matches {
 		unlock()
 		return nil, nil, err
 	}
@@ -92,8 +94,12 @@ func (s *Session) LockIfMatches(ctx context.Context, o Object, tags []string) (_
 }
 
 // lock calls lost if the lock may expire before it is released.
-func (s *Session) lock(ctx context.Context, o Object, lost func()) (unlock func(), err error) {
-	switch o.Kind { // these have several names
+func (s *Session) lock(ctx context.Context, o Object, shared bool, lost func()) (unlock func(), err error) {
+	_, snapshot := ids.ParseName(o.Name)
+	if o == o.whole() {
+		snapshot = ""
+	}
+	switch o = o.whole(); o.Kind { // these have several names
 	case "volume", "image":
 		o.Kind = "volume"
 		o.Name, err = s.Meta.ResolveVolume(ctx, o.Name)
@@ -105,7 +111,7 @@ func (s *Session) lock(ctx context.Context, o Object, lost func()) (unlock func(
 	if err != nil {
 		return nil, err
 	}
-	op := &pb.LockObject{Kind: o.Kind, Name: o.Name, Attempt: []byte(rand.Text())}
+	op := &pb.LockObject{Kind: o.Kind, Name: o.Name, Snapshot: snapshot, Shared: shared, Attempt: []byte(rand.Text())}
 	send := func(ctx context.Context) error {
 		_, err := s.sendLease(ctx, &pb.Command{Op: &pb.Command_LockObject{LockObject: op}})
 		return err
@@ -114,7 +120,9 @@ func (s *Session) lock(ctx context.Context, o Object, lost func()) (unlock func(
 	for began := time.Now(); status.Of(err) == status.Held && time.Since(began) < lockWait && linux.Sleep(ctx, lockPoll) == nil; {
 		err = send(ctx)
 	}
-	if err != nil {
+	if kind := status.Of(err); shared && (kind == status.Unsupported || kind == status.Permission) {
+		return func() {}, nil // the upgrade is not finished, or the caller may only use the object
+	} else if err != nil {
 		return nil, err
 	}
 	stop := KeepLease(ctx, send, lost)

@@ -13,7 +13,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// seenHeader is If-Match without the lock. A dialog's slow request, such as a shutdown, must not
+// seenHeader is If-Match with a shared lock. A dialog's slow request, such as a shutdown, must not
 // hold up the next one, such as a forced stop.
 const seenHeader = "Cairn-Seen"
 
@@ -78,24 +78,16 @@ func (o *op) requireMatch(r *http.Request, header string) error {
 	for i, tag := range tags { // a proxy that compresses responses marks their tags as weak
 		tags[i] = strings.Trim(strings.TrimPrefix(tag, "W/"), `"`)
 	}
-	o.run = func(ctx context.Context, s *admin.Session, in any) (_ any, err error) {
-		var matches bool
-		if header == seenHeader {
-			matches, err = s.Matches(ctx, object, tags)
-		} else {
-			var unlock func()
-			if ctx, unlock, err = s.LockIfMatches(ctx, object, tags); unlock != nil {
-				matches = true
-				defer unlock()
-			}
-		}
+	o.run = func(ctx context.Context, s *admin.Session, in any) (any, error) {
+		ctx, unlock, err := s.LockIfMatches(ctx, object, tags, header == seenHeader)
 		switch {
 		case err != nil:
 			return nil, notStarted{error: err}
-		case !matches:
+		case unlock == nil:
 			return nil, notStarted{status.Errorf(status.Conflict, "%s does not match, because the %s has changed or does not exist: "+
 				"read it again, and send its ETag", header, object.Kind), http.StatusPreconditionFailed}
 		}
+		defer unlock()
 		return run(ctx, s, in)
 	}
 	return nil

@@ -67,7 +67,7 @@ func addCondition(c *command.Cluster, cmd *cobra.Command, kind string) {
 			return command.Usagef("--if-match needs exactly one %s", kind)
 		}
 		return c.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) error {
-			ctx, unlock, err := s.LockIfMatches(ctx, admin.Object{Kind: kind, Name: args[0]}, []string{strings.Trim(*tag, `"`)})
+			ctx, unlock, err := s.LockIfMatches(ctx, admin.Object{Kind: kind, Name: args[0]}, []string{strings.Trim(*tag, `"`)}, false)
 			if err != nil {
 				return err
 			}

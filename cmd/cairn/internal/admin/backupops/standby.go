@@ -126,16 +126,13 @@ func (s StandbyService) Promote(ctx context.Context, r Promote) ([]health.Standb
 	if r.All == (len(r.Names) > 0) {
 		return nil, errNamesOrAll
 	}
-	if err := s.CheckSeen(ctx, r.Seen, r.Names, "standby"); err != nil {
-		return nil, err
-	}
 	if !r.Force {
 		if err := s.catchUp(ctx, r.Names); err != nil {
 			return nil, err
 		}
 	}
 	chosen, err := s.toPromote(ctx, r)
-	if err != nil {
+	if err = cmp.Or(s.CheckSeen(ctx, r.Seen, r.Names, "standby"), err); err != nil {
 		return nil, err
 	}
 	var promoted []string
@@ -273,11 +270,11 @@ func (s StandbyService) Demote(ctx context.Context, r Demote) ([]health.Standby,
 		return nil, status.Errorf(status.Invalid, "specify either --to with the id of the cluster that takes over, or --force to write no final backup")
 	}
 	rep, err := Policies(s.Session).query(ctx, "", false)
-	if err = cmp.Or(checkClusterID(r.To), err, s.CheckSeen(ctx, r.Seen, r.Names, "VM", "volume")); err != nil {
+	if err = cmp.Or(checkClusterID(r.To), err); err != nil {
 		return nil, err
 	}
 	chosen, err := s.toDemote(ctx, r, rep)
-	if err != nil {
+	if err = cmp.Or(s.CheckSeen(ctx, r.Seen, r.Names, "VM", "volume"), err); err != nil {
 		return nil, err
 	}
 	var started []*pb.Result
