@@ -69,6 +69,7 @@ func TestLogKeepsDenialsAndSkipsRoutineCalls(t *testing.T) {
 		kept     int
 	}{
 		{do, open, &pb.Result{}, 0},
+		{do, &pb.Command{Op: &pb.Command_LockObject{LockObject: &pb.LockObject{}}}, &pb.Result{}, 0},
 		{do, open, &pb.Result{Status: uint32(status.Permission), Detail: "no"}, 1},
 		{query, &pb.QueryRequest{}, &pb.QueryReply{}, 0},
 		{query, &pb.QueryRequest{}, &pb.QueryReply{Status: uint32(status.Permission), Detail: "no"}, 1},

@@ -167,7 +167,7 @@ func (c *call) admit(req any) error {
 	if c.who.Is("local") && c.who.Role == "admin" { // it can change the files anyway
 		return nil
 	}
-	if cmd, _ := req.(*pb.Command); cmd.GetOpenSession() != nil { // it gets no line
+	if cmd, _ := req.(*pb.Command); isPreparation(cmd) { // it gets no line
 		return nil
 	}
 	err := c.l.Admit(c.ctx, c.caller())
@@ -190,7 +190,7 @@ func (c *call) ended(req, rep any, err error) {
 	case kind == status.Permission: // every denial is logged
 		c.record(Attempt, req, outcome)
 	case kind == status.Unavailable && strings.HasSuffix(service, "Meta/") && !inSteps[name]: // the caller retries on another node, which logs it
-	case cmd.GetOpenSession() != nil, quiet[name] && !isUser(c.who):
+	case isPreparation(cmd), quiet[name] && !isUser(c.who):
 	case c.isRead(req):
 		c.record(Read, req, outcome)
 	case cmd != nil && hadNoEffect[kind]:
@@ -198,6 +198,11 @@ func (c *call) ended(req, rep any, err error) {
 	default: // a call that fails may have done part of its work
 		c.record(Change, req, outcome)
 	}
+}
+
+// isPreparation reports whether a command only serves other commands, which are logged themselves.
+func isPreparation(cmd *pb.Command) bool {
+	return cmd.GetOpenSession() != nil || cmd.GetLockObject() != nil
 }
 
 // inSteps lists the calls of the metadata service that can fail with Unavailable after a first change.

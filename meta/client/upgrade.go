@@ -45,6 +45,9 @@ func (s *session) send(ctx context.Context, m pb.MetaClient, cmd *pb.Command) (*
 	n, err := m.Node(ctx, &pb.NodeRequest{})
 	switch code := gstatus.Code(err); {
 	case code == codes.PermissionDenied, code == codes.Unimplemented: // tenant users may not ask
+		if cmd.GetLockObject().GetShared() { // an older leader would make it exclusive
+			return &pb.Result{Refused: true, Status: uint32(status.Unsupported), Detail: fmt.Sprintf("this needs state version %d", need)}, nil
+		}
 	case err != nil:
 		return nil, err
 	case n.Format >= need:

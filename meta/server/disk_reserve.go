@@ -37,7 +37,8 @@ func reserveKept(free uint64) uint64 {
 // would stall or no space could be freed.
 func reserveFor(cmd *pb.Command) uint64 {
 	switch cmd.Op.(type) {
-	case nil, *pb.Command_Housekeeping, *pb.Command_PurgeVolume, *pb.Command_DroppedCopies, *pb.Command_ChangeMembers, *pb.Command_Detach, *pb.Command_DeleteVolume, *pb.Command_CancelTask, *pb.Command_OpenSession, *pb.Command_MarkClients:
+	case nil, *pb.Command_Housekeeping, *pb.Command_PurgeVolume, *pb.Command_DroppedCopies, *pb.Command_ChangeMembers, *pb.Command_Detach, *pb.Command_DeleteVolume, *pb.Command_CancelTask, *pb.Command_OpenSession, *pb.Command_MarkClients,
+		*pb.Command_LockObject:
 		return freeLastReserve
 	}
 	if guestWaitsFor(cmd) { // while it waits, its gateway cannot exclude a replica either

@@ -109,6 +109,10 @@ func TestFullMetadataDiskMakesGuestsWait(t *testing.T) {
 			}
 		}
 	}
+	disk.left.Store(40 << 20)
+	if err := s.checkFree(&pb.Command{Op: &pb.Command_LockObject{}}); err != nil {
+		t.Errorf("the lock of a conditional delete: %v", err)
+	}
 	disk.left.Store(15 << 20)
 	if err := s.checkFree(&pb.Command{Op: &pb.Command_OpenSession{}, Owner: "user/ann"}); status.Of(err) != status.NoSpace {
 		t.Errorf("a user's session: %v", err)

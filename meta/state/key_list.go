@@ -298,7 +298,7 @@ func (a *apply) addIdentity(t *pb.Trust, id *pb.Identity) error {
 		}
 	}
 	if IsPerson(id.Name) {
-		has := slices.ContainsFunc(t.Keys, func(k *pb.Identity) bool { return k.Name == id.Name && k.RemovedUnixNs == 0 })
+		has := slices.ContainsFunc(TrustOf(a.kv).GetKeys(), func(k *pb.Identity) bool { return k.Name == id.Name && k.RemovedUnixNs == 0 })
 		if err := a.checkNameFree("account", name, has); err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -51,6 +52,18 @@ func (a *apply) checkNameFree(kind, name string, has bool) error {
 		return nil
 	}
 	return a.checkNotReserved(reservationsOf(kind, name), kind+" "+name)
+}
+
+// checkVolumeNamesFree is checkNameFree for new volumes, and for the tenant that they may create.
+func (a *apply) checkVolumeNamesFree(tenant string, names []string) error {
+	if !hasPrefix(a.kv, key(tRequest, "n")) {
+		return nil
+	}
+	err := a.checkNameFree("tenant", tenant, a.kv.Get(key(tTenant, tenant)) != nil)
+	for _, name := range names {
+		err = cmp.Or(err, a.checkNameFree("volume", name, a.kv.Get(key(tName, name)) != nil))
+	}
+	return err
 }
 
 // checkSnapshotNameFree is checkNameFree for a new snapshot of a volume or VM.

@@ -124,9 +124,10 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	if op.Tenant != "" && !validName(op.Tenant) {
 		return nil, badName("tenant", op.Tenant)
 	}
-	if err := a.checkTenant(op.Tenant); status.Of(err) == status.Held {
+	if err := a.checkVolumeNamesFree(op.Tenant, names); err != nil {
 		return nil, err
-	} else if err != nil { // still create the tenant, as earlier versions did, but log it
+	}
+	if err := a.checkTenant(op.Tenant); err != nil { // still create the tenant, as earlier versions did, but log it
 		a.event("volume %s created tenant %s, which has no quota although other tenants do", op.Name, op.Tenant)
 	}
 	v.ChunkBytes = cmp.Or(v.ChunkBytes, ids.DefaultChunkBytes)
@@ -159,9 +160,6 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	for _, name := range names {
 		if a.kv.Get(key(tName, name)) != nil {
 			return nil, status.Errorf(status.Exists, "volume %s already exists: choose another name", name)
-		}
-		if err := a.checkNameFree("volume", name, false); err != nil {
-			return nil, err
 		}
 	}
 	if err := cmp.Or(a.legacyQuota(v.Tenant, n*v.SizeBytes, 0), a.checkThick(n*chargeOf(v).thick, 0)); err != nil {

@@ -128,7 +128,7 @@ func TestLongIdempotencyKey(t *testing.T) {
 }
 
 func TestLongConditionalRequests(t *testing.T) {
-	c, a, b, _ := twoNodes(t)
+	c, a, b, meta := twoNodes(t)
 	twice := func(lines ...string) {
 		for _, line := range lines {
 			if got := a.want(200, line).Get("Cairn-Changed") + " " + b.want(200, line).Get("Cairn-Changed"); got != "true false" {
@@ -188,6 +188,19 @@ func TestLongConditionalRequests(t *testing.T) {
 		t.Errorf("concurrent writers with one ETag got %v", codes)
 	}
 	c.OK("volume", "detach", "acme.v")
+
+	// Cairn-Seen does not wait for a running request, whose name stays reserved.
+	c.OK("volume", "create", "acme.w", "--size", "8M", "--tenant", "acme")
+	lock := &pb.Command{Op: &pb.Command_LockObject{LockObject: &pb.LockObject{Kind: "volume", Name: "acme.w", Attempt: []byte("test")}}}
+	_, err := meta.Do(t.Context(), lock)
+	c.Must(err)
+	tenant.want(200, `POST /volumes/acme.w/rename {"name":"acme.x"}`, "Cairn-Seen", a.want(200, "GET /volumes/acme.w").Get("ETag"))
+	c.Fails("conditional request", "volume", "rename", "acme.v", "acme.w")
+	lock.GetLockObject().Release = true
+	_, err = meta.Do(t.Context(), lock)
+	c.Must(err)
+	c.OK("volume", "rename", "acme.x", "acme.w")
+
 	const remove = "DELETE /volumes/acme.v"
 	tenant.want(412, remove, "If-Match", tag, "Idempotency-Key", "1") // which leaves the key unused
 	tenant.want(200, remove, "If-Match", tag+", W/"+a.want(200, "GET /volumes/acme.v").Get("ETag"), "Idempotency-Key", "1")

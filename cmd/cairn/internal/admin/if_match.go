@@ -57,7 +57,7 @@ func (s *Session) CheckSeen(ctx context.Context, seen Seen, names []string, kind
 			return err
 		}
 	}
-	return status.Errorf(status.Conflict, "%s has changed or does not exist, so nothing was done: look at it again, and give its present etag", names[0])
+	return errChanged(names[0])
 }
 
 // whole returns the volume or VM of a snapshot, or else o.
@@ -90,7 +90,31 @@ func (s *Session) LockIfMatches(ctx context.Context, o Object, tags []string, sh
 		unlock()
 		return nil, nil, err
 	}
-	return ctx, unlock, nil
+	return context.WithValue(ctx, tagsKey{}, tags), unlock, nil
+}
+
+type tagsKey struct{}
+
+// CheckAgain repeats the check of LockIfMatches, if ctx came from there. It is for a standby, whose
+// name comes from another cluster and so cannot be reserved. Like CheckSeen, it follows the lookup.
+func (s *Session) CheckAgain(ctx context.Context, o Object) error {
+	tags, conditional := ctx.Value(tagsKey{}).([]string)
+	if !conditional {
+		return nil
+	}
+	if matches, err := s.matches(ctx, o, tags); matches || err != nil {
+		return err
+	}
+	return errChanged(o.Name)
+}
+
+func errChanged(name string) error {
+	return status.Errorf(status.Conflict, "%s has changed or does not exist, so nothing was done: look at it again, and give its present etag", name)
+}
+
+// mayPass reports whether a lock was refused because of another request or an election.
+func mayPass(err error) bool {
+	return slices.Contains([]status.Kind{status.Held, status.Unavailable, status.Unknown}, status.Of(err))
 }
 
 // lock calls lost if the lock may expire before it is released.
@@ -117,7 +141,7 @@ func (s *Session) lock(ctx context.Context, o Object, shared bool, lost func()) 
 		return err
 	}
 	err = send(ctx)
-	for began := time.Now(); status.Of(err) == status.Held && time.Since(began) < lockWait && linux.Sleep(ctx, lockPoll) == nil; {
+	for began := time.Now(); mayPass(err) && time.Since(began) < lockWait && linux.Sleep(ctx, lockPoll) == nil; {
 		err = send(ctx)
 	}
 	if kind := status.Of(err); shared && (kind == status.Unsupported || kind == status.Permission) {

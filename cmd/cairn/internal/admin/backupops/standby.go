@@ -112,7 +112,7 @@ func (s StandbyService) Remove(ctx context.Context, r RemoveStandby) error {
 	if !r.Force && slices.ContainsFunc(all, func(st *pb.StandbyStatus) bool { return st.Standby.Id == w.ID && mayHaveOwnData(st.Standby) }) {
 		return status.Errorf(status.Held, "%s may hold the only copy of data that was written in this cluster: if another cluster has that data, add --force", w.Label())
 	}
-	if err = cmp.Or(err, missing); err == nil {
+	if err = cmp.Or(err, missing, s.CheckAgain(ctx, admin.Object{Kind: "standby", Name: r.Name})); err == nil {
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteStandby{DeleteStandby: &pb.DeleteStandby{Id: w.ID}}})
 	}
 	if err == nil && w.Policy != "" && w.State != policy.StandbyDeleted {
@@ -126,13 +126,15 @@ func (s StandbyService) Promote(ctx context.Context, r Promote) ([]health.Standb
 	if r.All == (len(r.Names) > 0) {
 		return nil, errNamesOrAll
 	}
-	if !r.Force {
-		if err := s.catchUp(ctx, r.Names); err != nil {
-			return nil, err
-		}
+	seen, err := s.pinSeen(ctx, r)
+	if err == nil && !r.Force {
+		err = s.catchUp(ctx, r.Names)
 	}
-	chosen, err := s.toPromote(ctx, r)
-	if err = cmp.Or(s.CheckSeen(ctx, r.Seen, r.Names, "standby"), err); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	chosen, err := s.toPromote(ctx, seen)
+	if err != nil {
 		return nil, err
 	}
 	var promoted []string
@@ -155,6 +157,21 @@ func (s StandbyService) Promote(ctx context.Context, r Promote) ([]health.Standb
 		s.Say("this cluster needs its own backups now: set a policy with `cairn protect set POLICY --to REPOSITORY`")
 	}
 	return now, err
+}
+
+// pinSeen checks the condition of a promotion, and returns the promotion with its standby's id. The
+// last update can change the standby's name and tag.
+func (s StandbyService) pinSeen(ctx context.Context, r Promote) (Promote, error) {
+	if r.ETag == "" {
+		return r, nil
+	}
+	all, _, err := s.List(ctx)
+	if err = cmp.Or(err, s.CheckSeen(ctx, r.Seen, r.Names, "standby")); err != nil {
+		return r, err
+	}
+	w, err := findStandby(all, r.Names[0])
+	r.Names = []string{w.ID}
+	return r, err
 }
 
 // callOffPatience is how long a forced promotion waits for a repository. The task goes on afterwards.
