@@ -63,10 +63,13 @@ func (d declaration) outer() (string, declaration) {
 func (o *opener) choose(found []fileFormat, size int64) (fileFormat, error) {
 	named, _ := o.named.outer()
 	required, _ := o.required.outer()
+	if o.around != "" && len(found) > 0 && found[0].document == shortText { // no server packs its error
+		found = nil
+	}
 	find := func(name string) int {
 		return slices.IndexFunc(found, func(f fileFormat) bool { return f.name == name })
 	}
-	raw, mayBeDisk := fileFormat{name: Raw}, size%sectorBytes == 0
+	raw, mayBeDisk := fileFormat{name: Raw}, size%sectorBytes == 0 // otherwise it is misnamed, or a disk that was cut off
 	switch {
 	case required == Raw:
 		return raw, nil
@@ -83,7 +86,7 @@ func (o *opener) choose(found []fileFormat, size int64) (fileFormat, error) {
 		return raw, status.Errorf(status.Invalid, "%s is not a %s image: its content is %s", o.name, o.required[1:], append(found, raw)[0].name)
 	case o.required == "" && find(named) >= 0:
 		return found[find(named)], nil
-	case o.required != "", !mayBeDisk, found[0].refusal != "":
+	case o.required != "", found[0].refusal != "":
 		return found[0], nil
 	}
 	return raw, o.errUndeclared(found[0])

@@ -76,6 +76,17 @@ func TestGuestsBytesChooseNoFormat(t *testing.T) {
 	}
 }
 
+func TestDiskThatWasCutOffChoosesNoFormat(t *testing.T) {
+	f := newFolder(t)
+	cut := guestDisk(tarOf(t, "boot.raw", string(disk[:4096])))[:500_001]
+	for _, name := range []string{"d.raw", "d.img", "d"} {
+		f.write(name, cut)
+		if got, err := f.open(Source{Path: f.at(name)}); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "--format raw ") {
+			t.Errorf("%s: %d bytes, %v", name, len(got), err)
+		}
+	}
+}
+
 func TestGuestsBytesChooseNoFormatOfAStream(t *testing.T) {
 	disk := guestDisk(tarOf(t, "boot.img", "another disk"))
 	for name, raw := range map[string]bool{"d.raw": true, "d.img": false} {

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
@@ -36,7 +37,10 @@ type document struct {
 const importDisks = "import each of its disks"
 
 var webPage = &document{"a web page", "use the link to the image itself, which must work without a login",
-	regexp.MustCompile(`(?is)^\s*(<.*)?<(!doctype html|html|head|body|meta|script|title)[\s>]`), nil}
+	regexp.MustCompile(`(?is)^\s*(<.*)?<(!doctype html|html|head|body|meta|script|title|h1|div|p)[\s>]`), nil}
+
+// shortText is any text of less than a sector.
+var shortText = &document{name: "a short text", advice: "look at it for a server's error or the link to the image"}
 
 // documents are ordered by priority.
 var documents = []*document{
@@ -73,6 +77,9 @@ func documentOf(head []byte, size int64) *document {
 	text := textOf(head)
 	if i := slices.IndexFunc(documents, func(d *document) bool { return d.mark.Match(text) }); i >= 0 {
 		return documents[i]
+	}
+	if size > 0 && size < sectorBytes && len(text) > 0 && utf8.Valid(text) {
+		return shortText
 	}
 	return nil
 }

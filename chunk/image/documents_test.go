@@ -15,6 +15,7 @@ import (
 var sampleDocuments = map[string]string{
 	"is a web page, not": "\n<!DOCTYPE html>\n<html><head><title>Log in</title>",
 	"is a web page":      `<?xml version="1.0"?><!-- a mirror --><html xmlns="http://www.w3.org/1999/xhtml">`,
+	"a web page, not a":  "<h1>404 Not Found</h1>\n",
 	"is an XML document": `<?xml version="1.0"?><Error><Code>AccessDenied</Code></Error>`,
 	"is a JSON document": `{ "message": "Not Found" }`,
 	"`git lfs pull`":     "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 5\n",
@@ -51,6 +52,14 @@ func TestDocumentsAreRefused(t *testing.T) {
 				t.Errorf("an upload of %s that %s: %v", name, says, err)
 			}
 		}
+	}
+}
+
+func TestShortTextIsRefused(t *testing.T) {
+	f := newFolder(t)
+	f.write("d.raw", []byte("Not Found\n"))
+	if _, err := f.open(Source{Path: f.at("d.raw")}); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "is a short text") {
+		t.Error(err)
 	}
 }
 

@@ -361,7 +361,7 @@ func TestOpenPipe(t *testing.T) {
 		_, err := w.Write(gz(t, disk))
 		wrote <- errors.Join(err, w.Close())
 	}()
-	if got, err := f.open(Source{Path: "-", In: r}); err != nil || !bytes.Equal(got, disk) {
+	if got, err := f.open(Source{Path: "-", In: r, Format: "raw.gz"}); err != nil || !bytes.Equal(got, disk) {
 		t.Errorf("a pipe: %d bytes, %v", len(got), err)
 	}
 	if err := <-wrote; err != nil {

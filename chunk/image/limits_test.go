@@ -144,7 +144,7 @@ func TestCosts(t *testing.T) {
 	headersOnly := bytes.Repeat(gz(t, tarEntry(t, strings.Repeat("n", 1<<19), "")[:1<<19+2*tarBlock]), 1500)
 	const members, window, tooLarge = "more than 100000 members", "more than 128 MiB of memory", "more than 1 PiB"
 	costs := []cost{
-		{"1.gz", nested(1), ""}, {"4.gz", nested(nestedMax), ""}, {"5.gz", nested(nestedMax + 1), "more than 4 levels"},
+		{"1.gz", nested(1), ""}, {"4.gz.gz.gz.gz", nested(nestedMax), ""}, {"5.gz.gz.gz.gz.gz", nested(nestedMax + 1), "more than 4 levels"},
 		{"limit.tgz", tgzOfMembers(t, membersMax, "x"), ""}, {"over.tgz", tgzOfMembers(t, membersMax+1, "x"), members},
 		{"name.tgz", tgzOfMembers(t, 1000, strings.Repeat("n", nameMax)), ""}, {"names.tgz", longNames, "longer than 4096 bytes"},
 		{"headers.tgz", headersOnly, "sparse map exceed 1 MiB"}, {"over.tar", sparseTar(t, sizeMax+1), tooLarge},

@@ -68,7 +68,7 @@ func TestOnlyResumableDownloadsAreStreams(t *testing.T) {
 		"weak ETag":          {webFile{content: streamed, etag: `W/"1"`}, "", false, streamed},
 		"still being edited": {webFile{content: streamed, modified: time.Now().Add(time.Hour)}, "", false, streamed},
 		"ranges are ignored": {webFile{content: streamed, etag: `"1"`, noRanges: true}, "", false, streamed},
-		"compressed":         {webFile{content: zipped, etag: `"1"`}, "", false, disk},
+		"compressed":         {webFile{content: zipped, etag: `"1"`}, "raw.gz", false, disk},
 		"format in the tail": {webFile{content: dmg, etag: `"1"`}, "", false, nil},
 		"another format":     {webFile{content: streamed, etag: `"1"`}, "qcow2", false, nil},
 	} {

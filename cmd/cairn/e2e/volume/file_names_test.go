@@ -50,7 +50,7 @@ func TestImportExportWithUnusualNamesAndPipes(t *testing.T) {
 	n.OK("volume", "detach", "x")
 
 	// Export to a pipe and import from one.
-	testkit.Tool(t, "sh", "-ec", fmt.Sprintf("export CAIRN_DIR='%s'; %s volume export x - | gzip | %[2]s volume import y -", n.Dir, testkit.Binary(t)))
+	testkit.Tool(t, "sh", "-ec", fmt.Sprintf("export CAIRN_DIR='%s'; %s volume export x - | gzip | %[2]s volume import y - --format raw.gz", n.Dir, testkit.Binary(t)))
 	if got := n.Image("y"); !bytes.Equal(got, data) {
 		t.Errorf("through two pipes came %d bytes", len(got))
 	}
