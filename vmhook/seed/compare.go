@@ -1,7 +1,6 @@
 package seed
 
 import (
-	"bytes"
 	"fmt"
 	"slices"
 )
@@ -24,7 +23,7 @@ func (s Seed) Differences(img []byte) (found []string) {
 	if len(s.Keys) > 0 && !slices.Equal(s.Keys, m.Keys) {
 		found = append(found, "the SSH keys differ")
 	}
-	if len(s.UserData) > 0 && !bytes.Equal(userData(s.UserData), files["user-data"]) {
+	if len(s.UserData) > 0 && !sameUserData(userData(s.UserData), files["user-data"]) {
 		found = append(found, "the user data differs")
 	}
 	return found

@@ -70,7 +70,7 @@ func (c Change) apply(had map[string][]byte) (map[string][]byte, error) {
 			files[name], *word = content, nextWord(m.Instance, content)
 		}
 	}
-	if c.UserData != nil {
+	if c.UserData != nil && !sameUserData(userData(*c.UserData), had["user-data"]) {
 		set("user-data", userData(*c.UserData), &id.userData)
 	}
 	if c.Cards != nil {

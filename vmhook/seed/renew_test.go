@@ -143,6 +143,21 @@ func TestRenewKeepsWhatAStoredSeedRecords(t *testing.T) {
 	}
 }
 
+func TestLineEndingsAreNoChangeOfUserData(t *testing.T) {
+	img, err := os.ReadFile("testdata/changed.iso")
+	if err != nil {
+		t.Fatal(err)
+	}
+	unix, windows := []byte("#cloud-config\nhostname: web\n"), []byte("#cloud-config\r\nhostname: web\r\n")
+	img = renewed(t, img, Change{UserData: &unix})
+	if found := (Seed{UserData: windows}).Differences(img); found != nil {
+		t.Error(found)
+	}
+	if !bytes.Equal(renewed(t, img, Change{UserData: &windows}), img) {
+		t.Error("the guest would run its user data again")
+	}
+}
+
 // Release 1.2.0 wrote characters that YAML forbids, for which cloud-init ignores the whole meta-data.
 func TestRenewRepairsForbiddenCharacters(t *testing.T) {
 	keys := []string{otherKey + "\u009f"}

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
+	"unicode/utf8"
 
 	"github.com/cairnstore/cairn/internal/lazy"
 )
@@ -16,6 +17,12 @@ func userData(given []byte) []byte {
 		return []byte("#cloud-config\n{}\n")
 	}
 	return given
+}
+
+// sameUserData ignores the line endings of text, as cloud-init does.
+func sameUserData(a, b []byte) bool {
+	unix := func(text []byte) []byte { return bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")) }
+	return bytes.Equal(a, b) || utf8.Valid(a) && bytes.Equal(unix(a), unix(b))
 }
 
 // otherFormats are the beginnings by which cloud-init recognises the formats other than cloud-config.
