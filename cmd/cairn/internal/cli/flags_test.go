@@ -63,7 +63,8 @@ func TestNoFlagErrorNamesAGoFunction(t *testing.T) {
 // A definition that could never start is refused when the VM is created.
 func TestVMCreateRefusesInvalidDefinitions(t *testing.T) {
 	t.Setenv("CAIRN_DIR", t.TempDir())
-	for args, says := range map[string]string{"--memory 512": "add a unit, as in 512M", "--memory 8M": "16 MiB to 4 TiB", "--cpus 0": "0 CPUs", "--append quiet": "without a kernel"} {
+	for args, says := range map[string]string{"--memory 512": "add a unit, as in 512M", "--memory 8M": "16 MiB to 4 TiB", "--cpus 0": "0 CPUs", "--append quiet": "without a kernel",
+		"--volume w": "give the others with --disk"} {
 		cmd := RootCommand()
 		cmd.SetArgs(append([]string{"vm", "create", "web", "--volume", "v"}, strings.Fields(args)...))
 		if err := cmd.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), says) {

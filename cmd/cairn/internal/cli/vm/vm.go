@@ -4,10 +4,12 @@ package vm
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
@@ -46,7 +48,20 @@ func create(c *command.Cluster) *cobra.Command {
 			})
 		},
 	}
-	return withVM(c, bindSettings(cmd, &r, &files, "file with authorized SSH public keys, with --image; may be repeated", "cloud-init user data file, with --image"))
+	bindSettings(cmd, &r, &files, "file with authorized SSH public keys, with --image; may be repeated", "cloud-init user data file, with --image")
+	volume := cmd.Flags().Lookup("volume")
+	volume.Value = firstDisk{volume.Value}
+	return withVM(c, cmd)
+}
+
+// firstDisk refuses a second --volume, which would replace the first.
+type firstDisk struct{ pflag.Value }
+
+func (d firstDisk) Set(name string) error {
+	if d.String() != "" && d.String() != name {
+		return errors.New("it names only the first disk: give the others with --disk")
+	}
+	return d.Value.Set(name)
 }
 
 func set(c *command.Cluster) *cobra.Command {
