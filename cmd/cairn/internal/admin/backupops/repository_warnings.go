@@ -51,12 +51,17 @@ func (o HTTPOption) checkEndpoint(endpoint string) error {
 
 // PassphraseOption is part of the requests that set a passphrase.
 type PassphraseOption struct {
-	AllowShortPassphrase bool `json:"allowShortPassphrase,omitempty" flag:"allow-short-passphrase" doc:"allow a new passphrase of fewer than 12 characters"`
+	AllowShortPassphrase bool `json:"allowShortPassphrase,omitempty" flag:"allow-short-passphrase" doc:"allow a new passphrase of fewer than 12 characters, or one that is not text"`
 }
 
-// CheckPassphrase refuses a new passphrase that is easy to guess.
+// CheckPassphrase refuses a new passphrase that is easy to guess, or that nobody could type.
 func (o PassphraseOption) CheckPassphrase(passphrase string) error {
-	if backup.PassphraseLength(passphrase) < minPassphrase && !o.AllowShortPassphrase {
+	switch {
+	case o.AllowShortPassphrase:
+	case strings.ContainsAny(passphrase, "\x00\ufffd"): // the second also matches bytes that are not UTF-8
+		return status.Errorf(status.Invalid, "the passphrase is not text in UTF-8, so only this file would open the repository, and typing it would not: "+
+			"save it as UTF-8, or add --allow-short-passphrase")
+	case backup.PassphraseLength(passphrase) < minPassphrase:
 		return status.Errorf(status.Invalid, "the passphrase has fewer than %d characters, so anyone who can read the repository's files could guess it: "+
 			"choose a longer one, or add --allow-short-passphrase", minPassphrase)
 	}

@@ -30,7 +30,8 @@ func TestWarnOfPlainHTTP(t *testing.T) {
 }
 
 func TestShortPassphraseIsRefused(t *testing.T) {
-	for passphrase, short := range map[string]bool{"a": true, "elevenchars": true, "ääääääää": true, "twelve chars": false} {
+	for passphrase, short := range map[string]bool{"a": true, "elevenchars": true, "ääääääää": true, "twelve chars": false,
+		"gr\xf6\xdfer als f\xfcnfzig": true, strings.Repeat("a\x00", 12): true} {
 		for _, allowed := range []bool{false, true} {
 			r := AddRepository{PassphraseOption: PassphraseOption{allowed}, Passphrase: passphrase}
 			if err := r.chooseSecrets(t.Context(), &pb.Repository{}, locationState{}, new(repoSetup)); (err != nil) != (short && !allowed) {
@@ -48,7 +49,7 @@ func TestPassphraseReachesTheHostUnchanged(t *testing.T) {
 		for _, exists := range []bool{false, true} {
 			given := backup.PassphraseIn([]byte(saved))
 			var sent, received repoSetup
-			err := AddRepository{Passphrase: given.Text, Saved: given.Saved}.chooseSecrets(t.Context(), &pb.Repository{}, locationState{exists, exists}, &sent)
+			err := AddRepository{PassphraseOption: PassphraseOption{true}, Passphrase: given.Text, Saved: given.Saved}.chooseSecrets(t.Context(), &pb.Repository{}, locationState{exists, exists}, &sent)
 			b, jsonErr := json.Marshal(sent)
 			if err := cmp.Or(err, jsonErr, json.Unmarshal(b, &received)); err != nil || !reflect.DeepEqual(received.passphrase(), given) {
 				t.Errorf("%q arrives as %q, %v", saved, received.passphrase().Text, err)
