@@ -60,7 +60,8 @@ func uploads(t *testing.T, c *cluster, a *browser) {
 		}
 	}
 	send(eve, "/images/red.bad?sha256="+strings.Repeat("0", 64), content, http.StatusBadRequest, "checksum")
-	send(eve, "/images/red.bad", []byte("QFI\xfb\x00\x00\x00\x03"), http.StatusForbidden, "only administrators")
+	send(eve, "/images/red.bad", []byte("QFI\xfb\x00\x00\x00\x03"), http.StatusBadRequest, "looks like qcow2")
+	send(eve, "/images/red.bad?file=d.qcow2", []byte("QFI\xfb\x00\x00\x00\x03"), http.StatusForbidden, "only administrators")
 	send(eve, "/images/red.bad", slices.Concat(content, []byte("koly\x00\x00\x00\x04\x00\x00\x02\x00"), make([]byte, 500)), http.StatusBadRequest, "looks like dmg")
 	send(a, "/images/bad?file=disk.img", slices.Concat([]byte("QFI\xfb\x00\x00\x00\x03"), make([]byte, 4088)), http.StatusBadRequest, "format raw")
 	send(eve, "/images/red.bad?format=vhd", content, http.StatusForbidden, "only administrators")
