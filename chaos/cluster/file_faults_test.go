@@ -135,8 +135,11 @@ func TestDamageIsFound(t *testing.T) {
 
 	store := filepath.Join(f.Dir(), "host-3", "store-1")
 	succeed(t, errors.Join(f.Restart("host-3"), f.awaitStore(t.Context(), "host-3", store))) // it saves its index
-	f.with(fault.DamageIndex, "host-3", "", func() {
-		var overwritten int
+	var overwritten int
+	succeed(t, f.frozen(t.Context(), "host-3", func() error { // or it may write its index over the damage
+		if _, err := f.Break(t.Context(), fault.Action{Do: fault.DamageIndex}, "host-3"); err != nil {
+			return err
+		}
 		var previous []byte
 		_, err := sick.Corrupt(store, func(block []byte) bool { // only reads, because it chooses none
 			if bytes.HasPrefix(previous, []byte(indexMagic)) && bytes.Count(block, junk()[:1]) >= len(block)-1 {
@@ -145,11 +148,13 @@ func TestDamageIsFound(t *testing.T) {
 			previous = append(previous[:0], block...)
 			return false
 		})
-		if err != nil || overwritten == 0 {
-			t.Errorf("no index segment is overwritten: %v", err)
-		}
-		succeed(t, errors.Join(f.Kill("host-3"), f.awaitStore(t.Context(), "host-3", store), scrub("host-3")))
-	})
+		return err
+	}))
+	if overwritten == 0 {
+		t.Error("no index segment is overwritten")
+	}
+	succeed(t, errors.Join(f.Kill("host-3"), f.awaitStore(t.Context(), "host-3", store), scrub("host-3")))
+	waitInSync(t, f.Cluster)
 	for _, meta := range []string{"meta-2", "meta-3"} { // the second has to wait for the first
 		_, err := f.Break(t.Context(), fault.Action{Do: fault.DamageLog}, meta)
 		succeed(t, err)
