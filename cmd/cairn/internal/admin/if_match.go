@@ -144,8 +144,8 @@ func (s *Session) lock(ctx context.Context, o Object, shared bool, lost func()) 
 	for began := time.Now(); mayPass(err) && time.Since(began) < lockWait && linux.Sleep(ctx, lockPoll) == nil; {
 		err = send(ctx)
 	}
-	if kind := status.Of(err); shared && (kind == status.Unsupported || kind == status.Permission) {
-		return func() {}, nil // the upgrade is not finished, or the caller may only use the object
+	if shared && status.Of(err) == status.Unsupported {
+		return func() {}, nil // the upgrade is not finished
 	} else if err != nil {
 		return nil, err
 	}
