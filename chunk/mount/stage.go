@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -34,8 +35,9 @@ const (
 
 // StageFile is the open and locked file of a staging area.
 type StageFile struct {
-	f      *os.File
-	mapped []byte
+	f        *os.File
+	mapped   []byte
+	reserved []byte // the addresses around mapped
 }
 
 // OpenStageFile opens or creates the staging area of a store that belongs to a state directory.
@@ -92,10 +94,24 @@ func (s *StageFile) mapFile() (err error) {
 	if err != nil {
 		return err
 	}
-	if s.mapped, err = unix.Mmap(int(unlocked.Fd()), 0, stageFileBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED); err == nil {
-		_ = unix.Madvise(s.mapped, unix.MADV_DONTDUMP) // only spares a core dump the data of guests
+	return errors.Join(s.mapHuge(int(unlocked.Fd())), unlocked.Close())
+}
+
+// mapHuge maps the file with huge pages if the kernel has some. A direct write then pins one page and not hundreds.
+// They need an aligned address, which the kernel does not choose for a tmpfs.
+func (s *StageFile) mapHuge(fd int) (err error) {
+	const hugePage = 2 << 20
+	if s.reserved, err = unix.Mmap(-1, 0, stageFileBytes+hugePage, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err != nil {
+		return err
 	}
-	return errors.Join(err, unlocked.Close())
+	aligned := s.reserved[-uintptr(unsafe.Pointer(&s.reserved[0]))%hugePage:][:stageFileBytes]
+	if _, err = unix.MmapPtr(fd, 0, unsafe.Pointer(&aligned[0]), stageFileBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_FIXED); err != nil {
+		return err
+	}
+	s.mapped = aligned
+	_ = unix.Madvise(s.mapped, unix.MADV_DONTDUMP) // only spares a core dump the data of guests
+	_ = unix.Madvise(s.mapped, unix.MADV_COLLAPSE) // only saves time; Linux has it since 6.1
+	return nil
 }
 
 // lockStageFile opens and locks a file that only this user can have written. Anybody can create files
@@ -179,9 +195,9 @@ func (s *StageFile) Close(remove bool) (err error) {
 			err = nil
 		}
 	}
-	if s.mapped != nil {
-		err = errors.Join(err, unix.Munmap(s.mapped))
-		s.mapped = nil
+	if s.reserved != nil {
+		err = errors.Join(err, unix.Munmap(s.reserved))
+		s.mapped, s.reserved = nil, nil
 	}
 	_ = unix.Flock(int(s.f.Fd()), unix.LOCK_UN) // a child process that is being started would keep the lock
 	return errors.Join(err, s.f.Close())

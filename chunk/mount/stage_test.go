@@ -1,13 +1,16 @@
 package mount
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -113,8 +116,35 @@ func TestMappingDoesNotLockStageFile(t *testing.T) {
 	dead, err := openStageFile(dir, stateDir, ids.StoreID{1})
 	must(t, err)
 	must(t, dead.f.Close())
-	defer func() { must(t, unix.Munmap(dead.mapped)) }()
+	defer func() { must(t, unix.Munmap(dead.reserved)) }()
 	next, err := openStageFile(dir, stateDir, ids.StoreID{1})
 	must(t, err)
 	must(t, next.Close(true))
+}
+
+// Huge pages need an aligned mapping, and must keep what a killed process has left.
+func TestStageFileIsMappedForHugePages(t *testing.T) {
+	dir, stateDir := stageDir(t), t.TempDir()
+	_, path := useStage(t, dir, stateDir)
+	left, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _ = rand.NewChaCha8([32]byte{}).Read(left[disk.Align:])
+	if err := errors.Join(os.Remove(path), os.WriteFile(path, left, 0o600)); err != nil { // in small pages
+		t.Fatal(err)
+	}
+	f, err := openStageFile(dir, stateDir, ids.StoreID{1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if at := uintptr(unsafe.Pointer(&f.mapped[0])); at%(2<<20) != 0 {
+		t.Errorf("the staging area is mapped at %#x", at)
+	}
+	if !bytes.Equal(f.mapped, left) {
+		t.Error("the mapping differs from what the file held")
+	}
+	if err := f.Close(true); err != nil {
+		t.Fatal(err)
+	}
 }
