@@ -103,19 +103,34 @@ func (r *region) resident(n uint32) *page {
 // deltasOf returns the positions [lo, hi) of the deltas of count blocks of page n, from block first on.
 func (r *region) deltasOf(n, first, count uint32) (lo, hi int) {
 	b := uint16(n%regionPages*pageBlocks + first)
-	lo, hi = max(len(r.deltas)-(regionBlocks-int(b)), 0), min(len(r.deltas), int(b)) // blocks are unique
-	for lo < hi {
-		if mid := (lo + hi) / 2; r.deltas[mid].block < b {
-			lo = mid + 1
-		} else {
-			hi = mid
-		}
-	}
+	lo = r.firstDelta(int(b))
 	for hi = lo; hi < len(r.deltas) && r.deltas[hi].block < b+uint16(count); {
 		hi++
 	}
 	return lo, hi
 }
+
+// firstDelta returns the number of deltas before a block of the region. The deltas are seldom in the CPU's cache,
+// so its first probes are where the block would be if they were spread evenly. A binary search does the rest.
+func (r *region) firstDelta(block int) int {
+	n := len(r.deltas)
+	lo, hi := max(n-(regionBlocks-block), 0), min(n, block) // blocks are unique
+	for probe, guess := 0, block*n/regionBlocks; lo < hi; probe++ {
+		at := (lo + hi) / 2
+		if probe < guessedProbes {
+			at = min(max(guess, lo), hi-1)
+		}
+		distance := block - int(r.deltas[at].block)
+		if guess = at + distance*n/regionBlocks; distance > 0 {
+			lo, hi = at+1, min(hi, at+distance)
+		} else {
+			lo, hi = max(lo, at+distance), at
+		}
+	}
+	return lo
+}
+
+const guessedProbes = 6
 
 func (r *region) tag(k int) wire.Tag {
 	if r.tags == nil {
