@@ -1,7 +1,7 @@
 # An index of cairn's targets. Building needs Go, git and make. docs/dev/testing.md describes the tests.
 
 .DEFAULT_GOAL := build
-.PHONY: build run demo bench install packages kubernetes dist release console screenshots proto deps lint check \
+.PHONY: build optimized profile run demo bench install packages kubernetes dist release console screenshots proto deps lint check \
   test test-ci test-long test-release chaos test-status test-soak test-race test-packages test-kubernetes test-console-story fuzz clean
 
 # A static binary runs on any Linux and starts faster. Only the race detector needs cgo.
@@ -24,6 +24,10 @@ RUNNER = @$(LESS_GC) go build -buildvcs=false -o .bin/ ./cmd/runner && \
 
 build $(CAIRN):
 	$(BUILD) binary $(CAIRN)
+optimized: # the same, compiled for the profile of the data path, as releases are
+	$(BUILD) optimized $(CAIRN)
+profile: deps # records that profile again
+	$(BUILD) profile
 run: build # a three-host cluster on this machine
 	$(CAIRN) up
 demo: deps build # a real guest on a replicated volume, while processes are killed
