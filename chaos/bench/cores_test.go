@@ -121,7 +121,11 @@ func (c *cores) step(ev volume.Event) {
 			s.asked = append(s.asked[:0], q)
 			s.Submit(s.asked, s)
 			if remote && err == nil {
-				s.replies[0], err = c.frame(wire.AppendReply(c.wire.AvailableBuffer(), s.replies[0])).Reply()
+				f := c.frame(wire.AppendReply(c.wire.AvailableBuffer(), s.replies[0]))
+				if s.replies[0].Recycle(); q.Kind == wire.Write { // as a chunk server does
+					q.Recycle()
+				}
+				s.replies[0], err = f.Reply()
 			}
 			if err != nil {
 				c.t.Fatal(err)

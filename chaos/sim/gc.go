@@ -126,4 +126,4 @@ func (m *meta) forgotten(q *pb.QueryRequest) *pb.QueryReply {
 type sinkFunc func([]*wire.Reply)
 
 // Replies implements wire.Sink.
-func (f sinkFunc) Replies(rs []*wire.Reply) { f(rs) }
+func (f sinkFunc) Replies(rs []*wire.Reply) { f(slices.Clone(rs)) }

@@ -196,7 +196,9 @@ func (c *conn) read() (err error) {
 	for err == nil {
 		c.out.Cork()
 		c.now = time.Since(c.s.start)
-		err = c.decode()
+		if err = c.decode(); len(c.batch) > 0 && c.batch[0].Kind == wire.Write {
+			c.out.Loosen() // the store answers writes at once, and then still has work to do
+		}
 		c.submit()
 		c.out.Uncork()
 		if err == nil {
@@ -280,6 +282,11 @@ func (c *conn) submit() {
 		return
 	}
 	c.lane.store.Submit(c.batch, c.lane.sink)
+	for _, q := range c.batch {
+		if q.Kind == wire.Write || q.Kind == wire.Read {
+			q.Recycle()
+		}
+	}
 	clear(c.batch)
 	c.batch = c.batch[:0]
 }

@@ -209,6 +209,7 @@ func (c *conn) Replies(rs []*wire.Reply) {
 		c.s.used.Add(-int64(s.cost))
 		r.ID, r.Took = s.id, uint64((now - s.at).Microseconds()) // time in the store's queue and disk
 		c.out.Replies(r)
+		r.Recycle()
 		if s.brief {
 			s.lane.brief--
 		}

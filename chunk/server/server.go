@@ -31,8 +31,8 @@ import (
 type Store interface {
 	ID() ids.StoreID
 	// Submit starts requests. When it returns, it has copied every Request.Data and no longer uses
-	// the slice reqs, though it may keep the requests. It replies to each exactly once, on any
-	// goroutine.
+	// the slice reqs. It may keep the requests, except reads and writes. It replies to each exactly once,
+	// on any goroutine.
 	Submit(reqs []*wire.Request, sink wire.Sink)
 }
 

@@ -117,6 +117,7 @@ func (s *Store) makeRoom(size int, blocks uint32) error {
 	if s.open != nil && s.group != nil && batchRoom-int(s.batch.used) >= size && s.super.segBlocks-s.open.tail >= blocks && s.group.fits(blocks) {
 		return nil
 	}
+	s.mu.completeIndex()
 	s.endBatch()
 	if s.open == nil || s.super.segBlocks-s.open.tail < 1+blocks {
 		if err := s.openSegment(); err != nil {
@@ -456,7 +457,9 @@ func (s *Store) appendRun(c *chunk, w run) error {
 		if from != 0 {
 			from += uint64(block - uint32(w.block))
 		}
-		if err := s.index(c, &r, st.loc, from); err != nil {
+		if s.mu.collect && w.kind == kindData {
+			s.mu.add(c, &r, st.loc)
+		} else if err := s.index(c, &r, st.loc, from); err != nil {
 			return err
 		}
 	}

@@ -42,7 +42,7 @@ var outboxes = sync.Pool{New: func() any { return new(outbox) }}
 
 // recycle returns an outbox that has been run to outboxes.
 func (o *outbox) recycle() {
-	*o = outbox{ops: emptied(o.ops), reads: emptied(o.reads), callers: emptied(o.callers)} // the sinks own replies
+	*o = outbox{ops: emptied(o.ops), reads: emptied(o.reads), callers: o.callers, replies: o.replies}
 	outboxes.Put(o)
 }
 
@@ -76,14 +76,26 @@ func (s *Store) unlock(out *outbox) {
 		}
 		s.disk.Submit(op)
 	}
+	blocks := 0
 	for _, r := range out.reads {
-		s.startRead(r, out)
+		n, answered := len(r.ents), len(out.replies)
+		if s.startRead(r, out); len(out.replies) > answered {
+			blocks += n
+		}
+		if blocks >= earlyBlocks {
+			out.deliver(s)
+			blocks = 0
+		}
 	}
 	for _, call := range out.calls {
 		call()
 	}
 	out.deliver(s)
 }
+
+// earlyBlocks that were found in memory are delivered before the other reads start. Their client then works
+// meanwhile, on data that is still in the CPU's cache.
+const earlyBlocks = 8
 
 // errHalted fails operations that were queued for a disk that has since failed.
 var errHalted = status.Errorf(status.IO, "the store has stopped")
@@ -102,6 +114,7 @@ func (o *outbox) deliver(s *Store) {
 		o.callers[i].sink.Replies(o.replies[i:j:j])
 		i = j
 	}
+	o.callers, o.replies = emptied(o.callers), emptied(o.replies)
 }
 
 func sameSink(a, b *caller) bool {

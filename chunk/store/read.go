@@ -2,6 +2,7 @@ package store
 
 import (
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -40,9 +41,13 @@ type read struct {
 	fewDep     [4]uint16 // backing array of depth for a small read
 	failed     atomic.Pointer[error]
 	s          *Store
-	generation uint64 // of the chunk, for a frozen read
-	tags       *tags  // nil if none is encrypted; a pointer keeps the struct small
+	generation uint64  // of the chunk, for a frozen read
+	tags       *tags   // nil if none is encrypted; a pointer keeps the struct small
+	run        runRead // for the usual read, which has only one run
 }
+
+// spareReads holds those that were answered from their data.
+var spareReads = sync.Pool{New: func() any { return new(read) }}
 
 // attempt says what is known of earlier reads of the same blocks.
 type attempt uint8
@@ -55,7 +60,8 @@ const (
 
 // read handles a Read request.
 func (s *Store) read(c *caller, v *vol, q *wire.Request, out *outbox) error {
-	r := &read{c: c, s: s, id: q.ID, flags: q.Flags, vol: q.Volume, chunk: q.Chunk, layer: q.Layer, block: q.Block, chain: q.Chain}
+	r := spareReads.Get().(*read)
+	r.c, r.s, r.id, r.flags, r.vol, r.chunk, r.layer, r.block, r.chain = c, s, q.ID, q.Flags, q.Volume, q.Chunk, q.Layer, q.Block, q.Chain
 	small := int(q.Count) <= len(r.few)
 	if small {
 		r.ents = r.few[:q.Count]
@@ -351,10 +357,11 @@ func (r *read) firstWrong() int {
 	return -1
 }
 
-// answerRead replies, given the result of firstWrong. An unreadable block has the status of a corrupt one,
-// because both are repaired from another replica.
+// answerRead replies, given the result of firstWrong, and recycles r. An unreadable block has the status of a corrupt
+// one, because both are repaired from another replica.
 func (s *Store) answerRead(r *read, wrong int, out *outbox) {
-	rep := &wire.Reply{Kind: wire.Read, ID: r.id, Data: r.buf, Pooled: !r.into}
+	rep := wire.NewReply(wire.Read, r.id)
+	rep.Data, rep.Pooled = r.buf, !r.into
 	if e := r.failed.Load(); e != nil {
 		rep = r.corrupt(0, (*e).Error())
 		if rep.Flags = wire.FlagUnreadable; len(r.ents) == 1 { // a gateway repeats a longer read in halves
@@ -377,6 +384,8 @@ func (s *Store) answerRead(r *read, wrong int, out *outbox) {
 		rep.Incarnation, rep.Count64 = s.incarnation, r.generation
 	}
 	out.reply(r.c, rep)
+	*r = read{run: runRead{Op: disk.Op{Done: r.run.Done}}}
+	spareReads.Put(r)
 }
 
 // foundBad adds a block to those that are known to be bad.

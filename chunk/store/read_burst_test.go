@@ -62,3 +62,25 @@ func TestBurstOfReadsIsAnsweredInOneBatch(t *testing.T) {
 		}
 	}
 }
+
+func TestReadsFromMemoryAreAnsweredAsTheyGo(t *testing.T) {
+	s, err := Open(Config{Disk: formatMem(t), BootID: testBoot})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const reads = 2*earlyBlocks + 1
+	mustOK(t, ask(s, put(1, 0, reads, 1, 10)))
+	var batch []*wire.Request
+	for i := range reads {
+		batch = append(batch, &wire.Request{Kind: wire.Read, ID: uint64(i), Volume: 1, Chunk: 1, Block: ids.Block(i), Count: 1})
+	}
+	var got replyBatches
+	if s.Submit(batch, &got); len(got) != 3 || len(got[0]) != earlyBlocks || len(got[1]) != earlyBlocks || len(got[2]) != 1 {
+		t.Fatalf("the replies came in %d batches", len(got))
+	}
+	for i, r := range slices.Concat(got...) {
+		if r.ID != uint64(i) || !bytes.Equal(r.Data, blockOf(10+r.ID)) {
+			t.Errorf("reply %d is for read %d, or has wrong data", i, r.ID)
+		}
+	}
+}

@@ -32,7 +32,11 @@ func (u diskRun) end() int64 { return u.off + int64(len(u.b)) }
 // readRuns reads runs from the disk. Buffered reads have the kernel's readahead, and checks of the disk must read
 // only their own blocks, so neither are combined.
 func (r *read) readRuns(runs []diskRun, direct bool) {
-	combine := len(runs) > 1 && direct && r.flags&wire.FlagDirect == 0
+	if len(runs) == 1 {
+		r.submit([]*disk.Op{r.runOp(&r.run, runs[0], direct)})
+		return
+	}
+	combine := direct && r.flags&wire.FlagDirect == 0
 	if combine {
 		slices.SortFunc(runs, func(a, b diskRun) int { return cmp.Compare(a.off, b.off) })
 	}
@@ -44,7 +48,7 @@ func (r *read) readRuns(runs []diskRun, direct bool) {
 			n++
 		}
 		if n == 1 {
-			ops = append(ops, r.runOp(runs[0], direct))
+			ops = append(ops, r.runOp(new(runRead), runs[0], direct))
 		} else {
 			ops = append(ops, r.spanOp(slices.Clone(runs[:n])))
 		}
@@ -53,13 +57,18 @@ func (r *read) readRuns(runs []diskRun, direct bool) {
 	r.submit(ops)
 }
 
-// runOp returns the read of one run.
-func (r *read) runOp(u diskRun, direct bool) *disk.Op {
-	op := &struct { // one allocation
-		disk.Op
-		bufs [1][]byte
-	}{disk.Op{Kind: disk.Read, Direct: direct, Prompt: r.flags&wire.FlagDirect == 0, Off: u.off}, [1][]byte{u.b}}
-	op.Bufs, op.Done = op.bufs[:], func(err error) { r.gotRun(op.Burst, err) }
+// runRead is an operation with room for its one buffer.
+type runRead struct {
+	disk.Op
+	bufs [1][]byte
+}
+
+// runOp makes op the read of one run. It is new, or else part of r.
+func (r *read) runOp(op *runRead, u diskRun, direct bool) *disk.Op {
+	op.Kind, op.Direct, op.Prompt, op.Off = disk.Read, direct, r.flags&wire.FlagDirect == 0, u.off
+	if op.bufs[0], op.Bufs = u.b, op.bufs[:]; op.Done == nil {
+		op.Done = func(err error) { r.gotRun(op.Burst, err) }
+	}
 	return &op.Op
 }
 
@@ -68,13 +77,13 @@ func (r *read) runOp(u diskRun, direct bool) *disk.Op {
 func (r *read) spanOp(runs []diskRun) *disk.Op {
 	from := runs[0].off
 	span := buffers.Get(int(runs[len(runs)-1].end() - from))
-	op := r.runOp(diskRun{off: from, b: span}, true)
+	op := r.runOp(new(runRead), diskRun{off: from, b: span}, true)
 	op.Done = func(err error) {
 		if err != nil {
 			runs[0].seg.badSpan.Store(true)
 			r.left.Add(int32(len(runs) - 1))
 			for _, u := range runs {
-				r.s.disk.Submit(r.runOp(u, true))
+				r.s.disk.Submit(r.runOp(new(runRead), u, true))
 			}
 			return
 		}

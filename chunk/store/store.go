@@ -143,7 +143,7 @@ type Store struct {
 
 	volumesAdded atomic.Uint64
 
-	mu                sync.Mutex // guards everything below; never held while calling the disk or a sink
+	mu                storeLock // guards everything below; never held while calling the disk or a sink
 	run               Runs
 	runSeq            uint64 // sequence number of the newer copy of the runs
 	progress          runProgress
@@ -293,7 +293,7 @@ func readSuper(d disk.Disk) (p *super, bad int64, err error) {
 
 func newStore(cfg Config, p super) *Store {
 	s := &Store{cfg: cfg, disk: cfg.Disk, super: p, vols: map[ids.VolumeID]*vol{}, drops: map[dropKey]uint64{}, back: map[dropKey]bool{}}
-	s.cond = sync.NewCond(&s.mu)
+	s.mu.s, s.cond = s, sync.NewCond(&s.mu)
 	s.now, _ = cfg.Disk.(disk.Immediate)
 	s.nameBoot()
 	s.parked = map[ids.VolumeID][]*parked{}

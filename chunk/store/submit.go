@@ -14,6 +14,7 @@ import (
 //  2. handle applies fencing and the version rule with the lock held. It stages an append
 //     (append.go) or looks up a read (read.go). If that needs an evicted index page, the request
 //     is parked and handled again later (parked_requests.go).
+//     Small writes are answered before the index is updated (late_index.go).
 //  3. proceed queues the disk operations that are due.
 //  4. unlock releases the lock and runs the outbox (outbox.go): disk operations, cached reads, replies.
 
@@ -94,8 +95,8 @@ func (s *Store) retry(out *outbox) error {
 	return nil
 }
 
-// Submit accepts requests. See wire.Sink for when the replies arrive. Request.Data is copied before
-// Submit returns, and Request.Into is filled only until then.
+// Submit accepts requests. See wire.Sink for when the replies arrive. A read or a write, with its Data and
+// Sums, is copied before Submit returns, and Request.Into is filled only until then.
 func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 	if len(reqs) == 0 {
 		return
@@ -117,7 +118,7 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			case s.stopped():
 				out.fail(c, q.Kind, q.ID, s.refusal())
 			default:
-				if err := s.serveNew(c, q, out); err != nil {
+				if err := s.serveFirst(c, q, out); err != nil {
 					s.fail(err, out)
 					out.fail(c, q.Kind, q.ID, s.failed)
 				}
@@ -127,6 +128,7 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			s.mu.Unlock()
 		}
 	}
+	s.answerBeforeIndex(out)
 	out.keepOpen = true
 	s.proceed(out)
 	s.unlock(out)
@@ -447,7 +449,8 @@ func (s *Store) change(c *caller, q *wire.Request, out *outbox) error {
 	}
 	s.compact.idle = false // the change may have made blocks dead
 	s.defrag.noteRequest(q)
-	rep := &wire.Reply{Kind: q.Kind, ID: q.ID, Flags: s.noteWrite(v, q)}
+	rep := wire.NewReply(q.Kind, q.ID)
+	rep.Flags = s.noteWrite(v, q)
 	if q.Kind != wire.Install && q.Flags&wire.FlagDurable != 0 {
 		rep.Flags |= wire.FlagDurable
 		s.raiseDurable(v, q.Limit)

@@ -230,10 +230,15 @@ func (o *Outbox) Cork() {
 
 // Uncork flushes the frames collected since Cork.
 func (o *Outbox) Uncork() {
+	o.Loosen()
+	o.Flush()
+}
+
+// Loosen is Uncork, but leaves the frames to the next Flush.
+func (o *Outbox) Loosen() {
 	o.mu.Lock()
 	o.corked = false
 	o.mu.Unlock()
-	o.Flush()
 }
 
 // Pending returns the number of bytes that the socket has not accepted yet.

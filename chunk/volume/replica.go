@@ -234,9 +234,12 @@ func (e *Engine) replies(ev *Replies) {
 			e.overtaken(r, rep.Epoch)
 			return
 		}
+		kept := s.on != nil // a function may keep its reply
 		e.answer(r, e.freeSlot(r, i), rep)
 		if rep.Status != status.OK && storeStopped(rep) {
 			e.memberStopped(r, rep)
+		} else if rep.Status == status.OK && !kept {
+			rep.Recycle()
 		}
 	}
 }

@@ -5,6 +5,7 @@ package wire
 import (
 	"encoding/binary"
 	"io"
+	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -193,11 +194,9 @@ func (c *Chains) DecodeRequest(h Header, body []byte) (*Request, error) {
 	if err := checkBody(h, body, requestFixed); err != nil {
 		return nil, err
 	}
-	both := &struct { // most requests are small writes: one allocation
-		Request
-		sums [2]uint32
-	}{Kind: h.Kind, Flags: h.Flags, ID: h.ID}
-	q := &both.Request
+	q := requests.Get().(*Request)
+	spare := q.Sums
+	q.Kind, q.Flags, q.ID, q.Sums = h.Kind, h.Flags, h.ID, nil
 	copy(q.Store[:], body)
 	q.Volume = ids.VolumeID(le.Uint64(body[16:]))
 	q.Chunk = ids.ChunkID(le.Uint64(body[24:]))
@@ -219,9 +218,7 @@ func (c *Chains) DecodeRequest(h Header, body []byte) (*Request, error) {
 		return nil, status.Errorf(status.Invalid, "request body of %d bytes does not hold %d sums, %d entries and a chain of at most %d layers", len(body), sums, entries, MaxLayers)
 	}
 	if sums > 0 {
-		if q.Sums = both.sums[:min(sums, 2):min(sums, 2)]; sums > 2 {
-			q.Sums = make([]uint32, sums)
-		}
+		q.Sums = slices.Grow(spare, int(sums))[:sums]
 		for i := range q.Sums {
 			q.Sums[i] = le.Uint32(rest[4*i:])
 		}
@@ -302,8 +299,8 @@ func DecodeReply(h Header, body []byte) (*Reply, error) {
 	if err := checkBody(h, body, replyFixed); err != nil {
 		return nil, err
 	}
-	r := &Reply{Kind: h.Kind, Flags: h.Flags, ID: h.ID}
-	r.Status = status.Kind(le.Uint32(body))
+	r := NewReply(h.Kind, h.ID)
+	r.Flags, r.Status = h.Flags, status.Kind(le.Uint32(body))
 	r.Epoch = ids.Epoch(le.Uint32(body[4:]))
 	r.Block = ids.Block(le.Uint64(body[8:]))
 	r.Count64 = le.Uint64(body[16:])

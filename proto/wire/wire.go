@@ -343,7 +343,7 @@ func (r *Reply) Runs() Runs {
 }
 
 // Sink receives replies in batches, in any order, on any goroutine, and possibly before the Submit
-// that caused them has returned. It must not block.
+// that caused them has returned. It must not block. It owns the replies, but not the slice.
 type Sink interface {
 	Replies(rs []*Reply)
 }
