@@ -32,8 +32,10 @@ bench: deps build # as root: the figures of docs/explanation/performance.md; AGA
 	@.ci/provide postgresql
 	go build -o bin/cairn-floor ./chaos/bench/floor
 	against="$(AGAINST)" && $(CAIRN) bench production $$against --each 1s --size 128M $(BENCH)
-	$(CAIRN) bench --only write --each 700ms --size 256M
+	$(CAIRN) bench --beside floor --each 700ms --size 256M
 	$(CAIRN) bench cases --only neighbour,stream,unaligned,light,kill --size 64M
+	$(CAIRN) bench cases --only first-scan,light-floor,local-deep,local-single,local-large,remote-deep,remote-large,map
+	$(CAIRN) bench cases --only export,export-snapshot,export-clone,import-zeros,import-qcow2,zero,preallocate,start
 	$(CAIRN) bench index --size 1G
 	$(CAIRN) bench vhost --each 700ms --size 256M
 	$(CAIRN) bench store fill --size 1G --overwrites 1

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"syscall"
 	"time"
 
@@ -17,13 +18,13 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
-var benchCases = []benchCase{
+var benchCases = append([]benchCase{
 	{name: "neighbour", figure: "p99 of 500 writes of 16k a second in ms, beside a busy database ÷ alone",
 		prepare: (*caseRun).twoVolumes, measure: (*caseRun).neighbour},
 	{name: "stream", figure: "commits a second, beside a stream of 1M writes ÷ alone",
 		prepare: (*caseRun).twoVolumes, measure: (*caseRun).stream},
 	{name: "commit", figure: "median latency in ms with 1 ms of delay, commit ÷ write",
-		delay: time.Millisecond, hardware: hardware{filesIn: testbed.MemoryDir, diskBytes: 1 << 30},
+		delay: time.Millisecond, hardware: inMemory,
 		prepare: (*caseRun).smallVolume, measure: (*caseRun).commit},
 	{name: "wide", figure: "commits a second to one chunk, of a volume on many stores ÷ on three",
 		hardware: hardware{disks: 8, filesIn: testbed.MemoryDir, diskBytes: 1 << 30},
@@ -31,17 +32,20 @@ var benchCases = []benchCase{
 	{name: "reads", figure: "uncached 4k random reads a second, at depth 32 ÷ depth 1",
 		prepare: (*caseRun).twoVolumes, measure: (*caseRun).reads},
 	{name: "scan", figure: "MiB/s of a repeated, uncached scan on a busy store, after random writes ÷ before",
-		prepare: (*caseRun).twoVolumes, measure: (*caseRun).scan},
+		prepare: (*caseRun).twoVolumes, measure: func(r *caseRun, ctx context.Context) (contrast, error) { return r.scan(ctx, true) }},
+	{name: "first-scan", figure: "MiB/s of the first uncached scan on a busy store, after random writes ÷ before",
+		prepare: (*caseRun).twoVolumes, measure: func(r *caseRun, ctx context.Context) (contrast, error) { return r.scan(ctx, false) }},
 	{name: "unaligned", figure: "sequential 4k writes a second with 0.5 ms of delay, from sector 63 ÷ aligned",
 		delay:   500 * time.Microsecond,
 		prepare: (*caseRun).twoVolumes, measure: (*caseRun).unaligned},
 	{name: "light", figure: "CPU µs per write, 40 volumes with 25 writes a second each ÷ one at depth 32",
-		hardware: hardware{env: []string{"GOMAXPROCS=32"}}, // for the event loops of a large machine
-		prepare:  (*caseRun).manyVolumes, measure: (*caseRun).light},
+		hardware: manyLoops, prepare: (*caseRun).manyVolumes, measure: (*caseRun).light},
+	{name: "light-floor", figure: "CPU µs per write at 1,000 a second, on 40 volumes ÷ on the floor", most: 1.15, needsFloor: true,
+		hardware: manyLoops, prepare: (*caseRun).manyVolumesAndFloor, measure: (*caseRun).lightBesideFloor},
 	{name: "kill", figure: "longest write in ms, after a kill -9 of a replica's host ÷ before",
 		hardware: hardware{filesIn: testbed.Dir}, // where earlier releases use AIO too, which delays the end of a process
 		prepare:  (*caseRun).smallVolume, measure: (*caseRun).kill},
-}
+}, referenceCases...)
 
 const (
 	hotBytes = 4 << 20 // the written part of a small volume
@@ -51,14 +55,21 @@ const (
 	wideFillBytes = 16 << 20 // in each chunk; enough to make placement prefer other stores
 
 	lightVolumes   = 40
-	scanPauseRuns  = 10 // the time between two scans, in runs
+	lightRate      = 1000 // writes a second, of all volumes
+	scanPauseRuns  = 10   // the time between two scans, in runs
 	writesNearKill = 200
 )
 
 var (
-	hotWrite   = randomWrite(hotBytes, ids.BlockSize)
-	deepWrites = job{name: "random writes", rw: "randwrite", block: "4k", depth: 32}
-	deepReads  = job{name: "random reads", rw: "randread", block: "4k", depth: 32}
+	inMemory = hardware{filesIn: testbed.MemoryDir, diskBytes: 1 << 30}
+	// manyLoops gives a host the event loops of a large machine.
+	manyLoops = hardware{env: []string{"GOMAXPROCS=32"}}
+
+	hotWrite    = randomWrite(hotBytes, ids.BlockSize)
+	deepWrites  = job{name: "random writes", rw: "randwrite", block: "4k", depth: 32}
+	deepReads   = job{name: "random reads", rw: "randread", block: "4k", depth: 32}
+	singleReads = job{name: "random reads", rw: "randread", block: "4k", depth: 1}
+	largeReads  = job{name: "sequential reads", rw: "read", block: "1M", depth: 4}
 )
 
 func (r *caseRun) addFilled(ctx context.Context, sizeBytes, filledBytes uint64) error {
@@ -111,12 +122,17 @@ func (r *caseRun) stream(ctx context.Context) (contrast, error) {
 }
 
 func (r *caseRun) commit(ctx context.Context) (contrast, error) {
+	return r.besideWrites(ctx, hotWrite.flushed())
+}
+
+// besideWrites compares the median latency of a request with that of a write.
+func (r *caseRun) besideWrites(ctx context.Context, q request) (contrast, error) {
 	writes, err := hotWrite.repeatFor(ctx, r.uris[0], 0, r.cfg.Each)
 	if err != nil {
 		return contrast{}, err
 	}
-	commits, err := hotWrite.flushed().repeatFor(ctx, r.uris[0], 0, r.cfg.Each)
-	return contrast{median(commits.Ms), median(writes.Ms)}, err
+	others, err := q.repeatFor(ctx, r.uris[0], 0, r.cfg.Each)
+	return contrast{median(others.Ms), median(writes.Ms)}, err
 }
 
 // narrowAndWideVolume grows the second volume until it has spread over wideStores.
@@ -148,20 +164,24 @@ func (r *caseRun) wide(ctx context.Context) (contrast, error) {
 	return contrast{wide.PerSecond, narrow.PerSecond}, err
 }
 
+// rate stores the requests a second of a job on the first disk of a side.
+func (r *caseRun) rate(ctx context.Context, j job, on side, perSecond *float64) error {
+	j.options = []string{newOffsets}
+	s, err := runFio(ctx, j, on, r.cfg.SizeBytes, r.cfg.Each)
+	*perSecond = s.IOPerS
+	return err
+}
+
 func (r *caseRun) reads(ctx context.Context) (x contrast, err error) {
-	rate := func(depth int, perSecond *float64) error {
-		j := job{name: "random reads", rw: "randread", block: "4k", depth: depth, options: []string{newOffsets}}
-		s, err := runFio(ctx, j, r, r.cfg.SizeBytes, r.cfg.Each)
-		*perSecond = s.IOPerS
-		return err
-	}
-	err = uncached(ctx, r.devices, func() error { return errors.Join(rate(32, &x.with), rate(1, &x.without)) })
+	err = uncached(ctx, r.devices, func() error {
+		return errors.Join(r.rate(ctx, deepReads, r, &x.with), r.rate(ctx, singleReads, r, &x.without))
+	})
 	return x, err
 }
 
 // scan runs beside 500 reads a second. The first scan after the random writes shows the store what to
-// defragment, and the second is measured.
-func (r *caseRun) scan(ctx context.Context) (x contrast, err error) {
+// defragment. If repeated is set, the second is measured.
+func (r *caseRun) scan(ctx context.Context, repeated bool) (x contrast, err error) {
 	scan := func(rate *float64) error {
 		return uncached(ctx, r.devices, func() error {
 			s, err := runFio(ctx, warmUp, r, r.cfg.SizeBytes, 0)
@@ -179,7 +199,10 @@ func (r *caseRun) scan(ctx context.Context) (x contrast, err error) {
 		if _, err := runFio(ctx, scatter, r, r.cfg.SizeBytes, 0); err != nil {
 			return err
 		}
-		return errors.Join(scan(new(float64)), linux.Sleep(ctx, scanPauseRuns*r.cfg.Each), scan(&x.with))
+		if err := scan(&x.with); err != nil || !repeated {
+			return err
+		}
+		return errors.Join(linux.Sleep(ctx, scanPauseRuns*r.cfg.Each), scan(&x.with))
 	})
 	if err == nil { // the next round begins with contiguous data
 		err = fillDisk(ctx, r, 0, r.cfg.SizeBytes)
@@ -213,15 +236,38 @@ func (r *caseRun) manyVolumes(ctx context.Context) error {
 	return nil
 }
 
+// lightCost returns the CPU µs of a write, when the first disks of a side share lightRate.
+func (r *caseRun) lightCost(ctx context.Context, on side, disks int) (float64, error) {
+	j := job{name: "light load", rw: "randwrite", block: "4k", depth: 1, moreDisks: disks - 1,
+		options: []string{fmt.Sprint("--rate_iops=", lightRate/disks), "--rate_process=poisson", newOffsets}}
+	s, err := runFio(ctx, j, on, hotBytes, 2*r.cfg.Each) // longer, so that connecting counts for little
+	return s.ServerCPUUs, err
+}
+
 func (r *caseRun) light(ctx context.Context) (contrast, error) {
-	j := job{name: "light load", rw: "randwrite", block: "4k", depth: 1, moreDisks: lightVolumes - 1,
-		options: []string{"--rate_iops=25", "--rate_process=poisson", newOffsets}}
-	light, err := runFio(ctx, j, r, hotBytes, 2*r.cfg.Each) // longer, so that connecting counts for little
+	light, err := r.lightCost(ctx, r, lightVolumes)
 	if err != nil {
 		return contrast{}, err
 	}
 	deep, err := runFio(ctx, deepWrites, r, databaseBytes, r.cfg.Each)
-	return contrast{light.ServerCPUUs, deep.ServerCPUUs}, err
+	return contrast{light, deep.ServerCPUUs}, err
+}
+
+func (r *caseRun) manyVolumesAndFloor(ctx context.Context) error {
+	floor, err := startFloor(ctx, floorProgram(r.cfg.Bin), filepath.Join(r.Dir(), "floor"), []uint64{databaseBytes})
+	if err != nil {
+		return err
+	}
+	r.reference = floor
+	r.bed.Defer(floor.close)
+	return r.manyVolumes(ctx)
+}
+
+func (r *caseRun) lightBesideFloor(ctx context.Context) (x contrast, err error) {
+	if x.with, err = r.lightCost(ctx, r, lightVolumes); err == nil {
+		x.without, err = r.lightCost(ctx, r.reference, 1)
+	}
+	return x, err
 }
 
 // kill spares the victim's metadata node.

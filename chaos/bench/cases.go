@@ -1,5 +1,5 @@
 // This file runs `cairn bench cases`. Each case measures one figure with and without a condition that
-// can make it much worse. The cases are in case_list.go.
+// can make it much worse. The cases are in case_list.go and case_references.go.
 
 package bench
 
@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os/exec"
 	"slices"
 	"strings"
 	"time"
@@ -22,6 +23,10 @@ type benchCase struct {
 	figure   string // what is measured, with and without the condition
 	delay    time.Duration
 	hardware hardware // by default, one block device
+
+	least, most float64 // the target for the ratio, if one is not 0
+	needsFloor  bool
+
 	// prepare adds the volumes. measure is then called once in each round.
 	prepare func(*caseRun, context.Context) error
 	measure func(*caseRun, context.Context) (contrast, error)
@@ -33,9 +38,12 @@ type contrast struct{ with, without float64 }
 // caseRun is one build's part in a case.
 type caseRun struct {
 	*deployment
-	cfg    Config
-	note   string
-	rounds []contrast
+	cfg       Config
+	bed       *testbed.Bed
+	bin       string
+	reference side // another server, if the case has one
+	note      string
+	rounds    []contrast
 }
 
 // casesResult is what `cairn bench cases -o json` prints.
@@ -49,7 +57,9 @@ type casesResult struct {
 type caseResult struct {
 	Name   string        `json:"name"`
 	Figure string        `json:"figure"`
-	Builds []caseFigures `json:"builds"` // this build first
+	Builds []caseFigures `json:"builds"`           // this build first
+	Target string        `json:"target,omitempty"` // for this build's ratio
+	Met    bool          `json:"met"`              // true when there is no target
 }
 
 // caseFigures are medians over the rounds.
@@ -69,7 +79,7 @@ func RunCases(ctx context.Context, cfg Config, names, programs []string) error {
 	if err != nil {
 		return err
 	}
-	if err := cfg.defaults("fio", "mkfs.ext4"); err != nil {
+	if err := cfg.defaults("fio", "mkfs.ext4", "qemu-nbd"); err != nil {
 		return err
 	}
 	builds, err := cfg.builds(programs)
@@ -78,6 +88,10 @@ func RunCases(ctx context.Context, cfg Config, names, programs []string) error {
 	}
 	r := &casesResult{SizeBytes: cfg.SizeBytes, Rounds: cfg.Rounds, RunS: cfg.Each.Seconds()}
 	for _, c := range selected {
+		if _, err := exec.LookPath(floorProgram(cfg.Bin)); c.needsFloor && err != nil {
+			cfg.talk("skipping %s: %s is missing; `make bench` builds it", c.name, floorProgram(cfg.Bin))
+			continue
+		}
 		err := cfg.onTestbed(ctx, c.delay, func(bed *testbed.Bed) error {
 			runs, err := c.run(ctx, cfg, bed, builds)
 			r.Cases = append(r.Cases, c.result(runs))
@@ -110,7 +124,7 @@ func (c benchCase) run(ctx context.Context, cfg Config, bed *testbed.Bed, builds
 	hw.disks, hw.diskBytes = cmp.Or(hw.disks, 1), cmp.Or(hw.diskBytes, cfg.deviceBytes())
 	for _, build := range builds {
 		cfg.talk("%s: starting %s", c.name, build.name)
-		r := &caseRun{cfg: cfg}
+		r := &caseRun{cfg: cfg, bed: bed, bin: build.bin}
 		if r.deployment, err = deploy(ctx, bed, build, hw); err == nil {
 			err = c.prepare(r, ctx)
 		}
@@ -143,6 +157,13 @@ func (c benchCase) result(runs []*caseRun) caseResult {
 			BuildRatio: ratioOf(runs[0].rounds, run.rounds, with),
 		})
 	}
+	switch r.Met = true; {
+	case len(runs) == 0:
+	case c.least > 0:
+		r.Target, r.Met = fmt.Sprint("≥ ", c.least), r.Builds[0].Ratio >= c.least
+	case c.most > 0:
+		r.Target, r.Met = fmt.Sprint("≤ ", c.most), r.Builds[0].Ratio <= c.most
+	}
 	return r
 }
 
@@ -154,6 +175,8 @@ func (r *casesResult) table() string {
 				against := ""
 				if k > 0 {
 					against = fmt.Sprintf("this build: %.2f ×", f.BuildRatio)
+				} else if c.Target != "" {
+					against = c.Target + ": " + met(c.Met)
 				}
 				fmt.Fprintf(w, "%-*s\t%9.2f ÷ %9.2f\t%6.2f\t%s\t%s\t\n", nameWidth, f.Name, f.With, f.Without, f.Ratio, f.Note, against)
 			}

@@ -96,7 +96,7 @@ func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, size
 	dir := filepath.Join(testbed.Dir, "cluster-"+addresses[0])
 	// The user's logins and settings must not apply. Without a PATH, the hosts spend no time on probing QEMU.
 	env := []string{"HOME=" + testbed.Dir, "CAIRN_SMARTCTL="}
-	command := slices.Concat([]string{"env", "-i"}, env, []string{"CAIRN_META=" + strings.Join(addresses, ":7100,") + ":7100", build.bin})
+	command := slices.Concat([]string{"env", "-i"}, env, []string{"PATH=" + os.Getenv("PATH"), "CAIRN_META=" + strings.Join(addresses, ":7100,") + ":7100", build.bin})
 	c, err := cluster.New(cluster.Config{Bin: build.bin, Dir: dir, Command: command})
 	if err != nil {
 		return nil, err

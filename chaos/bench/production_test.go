@@ -63,6 +63,15 @@ func TestCaseRatios(t *testing.T) {
 	}
 }
 
+func TestCaseTargets(t *testing.T) {
+	runs := []*caseRun{{deployment: &deployment{cairnSide: &cairnSide{}}, rounds: []contrast{{3, 2}}}}
+	for want, c := range map[string]benchCase{"≥ 1: met": {least: 1}, "≥ 2: missed": {least: 2}, "≤ 1: missed": {most: 1}, "≤ 2: met": {most: 2}} {
+		if table := (&casesResult{Cases: []caseResult{c.result(runs)}}).table(); !strings.Contains(table, want) {
+			t.Errorf("%q lacks %q", table, want)
+		}
+	}
+}
+
 func TestTestbedBenchmarksRefuseBadOptions(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	builds := func(sizeBytes uint64, programs ...string) error {
@@ -128,10 +137,15 @@ func finishShortRun(t *testing.T, into result, program string, args ...string) {
 	awaitCleanup(t, dir)
 }
 
-func TestLongProduction(t *testing.T) {
-	needTestbed(t)
+func binaryWithFloor(t *testing.T) string {
 	program := filepath.Join(filepath.Dir(buildFloor(t, t.TempDir())), "cairn")
 	must(t, exec.Command("cp", testenv.Binary(t), program).Run())
+	return program
+}
+
+func TestLongProduction(t *testing.T) {
+	needTestbed(t)
+	program := binaryWithFloor(t)
 	var r productionResult
 	finishShortRun(t, &r, program, "bench", "production", program, "--disks=2")
 	if len(r.Sides) != 3 || len(r.Jobs) != len(productionJobs) || r.Sides[0].IndexCached > 0.25 || r.Sides[0].SharedStores == 0 {
@@ -175,10 +189,12 @@ func TestLongProductionCleansUpAfterSignal(t *testing.T) {
 
 func TestLongCases(t *testing.T) {
 	needTestbed(t)
+	testenv.Programs(t, "qemu-nbd", "qemu-img")
+	program := binaryWithFloor(t)
 	for _, c := range benchCases {
 		t.Run(c.name, func(t *testing.T) {
 			var r casesResult
-			finishShortRun(t, &r, testenv.Binary(t), "bench", "cases", "--only", c.name)
+			finishShortRun(t, &r, program, "bench", "cases", "--only", c.name)
 			if len(r.Cases) != 1 || r.Cases[0].Builds[0].Ratio <= 0 {
 				t.Errorf("%+v", r)
 			}

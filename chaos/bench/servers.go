@@ -112,7 +112,8 @@ func startExporters(ctx context.Context, name, dir string, sizes []uint64, argv 
 }
 
 func (x *exporters) label() string            { return x.name }
-func (x *exporters) engine(disk int) []string { return nbdEngine(nbd.UnixURI("v", x.sockets[disk])) }
+func (x *exporters) uri(disk int) string      { return nbd.UnixURI("v", x.sockets[disk]) }
+func (x *exporters) engine(disk int) []string { return nbdEngine(x.uri(disk)) }
 func (x *exporters) pids() ([]int, error)     { return pidsOf(x.programs), nil }
 func (x *exporters) close() error             { return together.Do(x.programs, stopProgram) }
 

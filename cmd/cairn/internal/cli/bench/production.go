@@ -62,18 +62,35 @@ func benchCasesCommand() *cobra.Command {
 	var only []string
 	cmd := out.On(&cobra.Command{
 		Use: "cases [PROGRAM...]", Short: "Measure what neighbours, wide volumes, unaligned writes and other conditions cost",
-		Long: `Measure a figure with and without a condition that can make it much worse. Each PROGRAM is another
-build of cairn, which is measured in turn with this one. Requires root and fio. The cases are:
+		Long: `Measure a figure with and without a condition that can make it much worse, or beside a reference. Each
+PROGRAM is another build of cairn, which is measured in turn with this one. Requires root, fio, qemu-nbd
+and qemu-img. The cases are:
 
-  neighbour  a guest's p99 beside a busy database, and alone
-  stream     a database's commits beside a stream of writes, and alone
-  commit     the latency of a commit and of a write, with 1 ms of network delay
-  wide       the commits of a volume on many stores, and on three
-  reads      uncached random reads at depth 32, and at depth 1
-  scan       a repeated scan after random writes, and before them
-  unaligned  sequential writes from sector 63, and aligned ones
-  light      the CPU time of a write at light load, and at depth 32
-  kill       the longest write after a replica's host is killed, and before`,
+  neighbour        a guest's p99 beside a busy database, and alone
+  stream           a database's commits beside a stream of writes, and alone
+  commit           the latency of a commit and of a write, with 1 ms of network delay
+  wide             the commits of a volume on many stores, and on three
+  reads            uncached random reads at depth 32, and at depth 1
+  scan             a repeated scan after random writes, and before them
+  first-scan       the first scan after random writes, and before them
+  unaligned        sequential writes from sector 63, and aligned ones
+  light            the CPU time of a write at light load, and at depth 32
+  light-floor      the CPU time of a write at light load, and on the floor, if that is built
+  kill             the longest write after a replica's host is killed, and before
+  local-deep       uncached 4k reads at depth 32, and from qemu-nbd
+  local-single     the same at depth 1
+  local-large      the same for 1M reads
+  remote-deep      uncached 4k reads at depth 32 on a host without a replica, and from qemu-nbd
+  remote-large     the same for 1M reads
+  map              qemu-img map of a volume with many extents, and of qemu-nbd
+  export           the export of a sparse volume, and of a full one with as much data
+  export-snapshot  the same for its snapshot
+  export-clone     the same for its clone
+  import-zeros     the import of an image with scattered zero blocks, and without
+  import-qcow2     the import of a qcow2 image, and qemu-img convert into a volume
+  zero             the latency of a zeroing with FUA and of a write, with 20 ms of network delay
+  preallocate      one zeroing that allocates its range, and writes of as much data
+  start            cairn version, and qemu-img --version`,
 		Example: "  cairn bench cases\n  cairn bench cases ./cairn-before --only neighbour,kill",
 		RunE: runBenchmark(&out, &cfg, func(ctx context.Context, programs []string) error {
 			return inCell(ctx, func() error { return bench.RunCases(ctx, cfg, only, programs) })
