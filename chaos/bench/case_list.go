@@ -40,7 +40,7 @@ var benchCases = append([]benchCase{
 		prepare: (*caseRun).twoVolumes, measure: (*caseRun).unaligned},
 	{name: "light", figure: "CPU µs per write, 40 volumes with 25 writes a second each ÷ one at depth 32",
 		hardware: manyLoops, prepare: (*caseRun).manyVolumes, measure: (*caseRun).light},
-	{name: "light-floor", figure: "CPU µs per write at 1,000 a second, on 40 volumes ÷ on the floor", most: 1.15, needsFloor: true,
+	{name: "light-floor", figure: "CPU µs per write at 1,000 a second, on 40 volumes ÷ on the floor", most: 1.15, needsFloor: true, besideServer: true,
 		hardware: manyLoops, prepare: (*caseRun).manyVolumesAndFloor, measure: (*caseRun).lightBesideFloor},
 	{name: "kill", figure: "longest write in ms, after a kill -9 of a replica's host ÷ before",
 		hardware: hardware{filesIn: testbed.Dir}, // where earlier releases use AIO too, which delays the end of a process
@@ -254,7 +254,7 @@ func (r *caseRun) light(ctx context.Context) (contrast, error) {
 }
 
 func (r *caseRun) manyVolumesAndFloor(ctx context.Context) error {
-	floor, err := startFloor(ctx, floorProgram(r.cfg.Bin), filepath.Join(r.Dir(), "floor"), []uint64{databaseBytes})
+	floor, err := startFloor(ctx, floorProgram(r.cfg.Bin), filepath.Join(r.dir, "floor"), []uint64{databaseBytes})
 	if err != nil {
 		return err
 	}

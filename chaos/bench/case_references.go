@@ -27,7 +27,7 @@ var referenceCases = []benchCase{
 	readCase("local-large", (*caseRun).localVolume, largeReads, 2.2),
 	readCase("remote-deep", (*caseRun).remoteVolume, deepReads, 1.7),
 	readCase("remote-large", (*caseRun).remoteVolume, largeReads, 1),
-	{name: "map", figure: "ms for qemu-img to map extents of 64k, on cairn ÷ on qemu-nbd", most: 1.5,
+	{name: "map", figure: "ms for qemu-img to map extents of 64k, on cairn ÷ on qemu-nbd", most: 1.5, besideServer: true,
 		prepare: (*caseRun).stripedDisks, measure: (*caseRun).mapExtents},
 	exportCase("export", "a sparse volume", volumeName),
 	exportCase("export-snapshot", "a sparse volume's snapshot", snapshotName),
@@ -93,7 +93,7 @@ func (r *caseRun) rest(ctx context.Context) error { _, err := awaitIdle(ctx, r);
 
 // startReference serves a file of --size with qemu-nbd, which bypasses the page cache as a store does.
 func (r *caseRun) startReference(ctx context.Context) error {
-	x, err := startExporters(ctx, "qemu-nbd", filepath.Join(r.Dir(), "reference"), []uint64{r.cfg.SizeBytes}, func(socket, raw string) []string {
+	x, err := startExporters(ctx, "qemu-nbd", filepath.Join(r.dir, "qemu"), []uint64{r.cfg.SizeBytes}, func(socket, raw string) []string {
 		return append(qemuNBD(socket, raw), "--cache=none", "--aio=native")
 	})
 	if err == nil {
@@ -104,12 +104,10 @@ func (r *caseRun) startReference(ctx context.Context) error {
 }
 
 func readCase(name string, prepare func(*caseRun, context.Context) error, j job, least float64) benchCase {
-	return benchCase{name: name, least: least, prepare: prepare,
+	return benchCase{name: name, least: least, besideServer: true, prepare: prepare,
 		figure: fmt.Sprintf("uncached %s %s a second at depth %d, on cairn ÷ on qemu-nbd", j.block, j.name, j.depth),
 		measure: func(r *caseRun, ctx context.Context) (x contrast, err error) {
-			err = uncached(ctx, r.devices, func() error {
-				return errors.Join(r.rate(ctx, j, r, &x.with), r.rate(ctx, j, r.reference, &x.without))
-			})
+			err = errors.Join(r.rate(ctx, j, r, &x.with), r.rate(ctx, j, r.reference, &x.without))
 			return x, err
 		}}
 }

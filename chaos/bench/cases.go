@@ -8,7 +8,9 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -26,6 +28,9 @@ type benchCase struct {
 
 	least, most float64 // the target for the ratio, if one is not 0
 	needsFloor  bool
+	// besideServer puts the stores into files in --dir, like the data of the reference. Loop devices would
+	// add their own cost to both.
+	besideServer bool
 
 	// prepare adds the volumes. measure is then called once in each round.
 	prepare func(*caseRun, context.Context) error
@@ -41,7 +46,8 @@ type caseRun struct {
 	cfg       Config
 	bed       *testbed.Bed
 	bin       string
-	reference side // another server, if the case has one
+	dir       string // of the files, beside a server
+	reference side   // another server, if the case has one
 	note      string
 	rounds    []contrast
 }
@@ -125,6 +131,15 @@ func (c benchCase) run(ctx context.Context, cfg Config, bed *testbed.Bed, builds
 	for _, build := range builds {
 		cfg.talk("%s: starting %s", c.name, build.name)
 		r := &caseRun{cfg: cfg, bed: bed, bin: build.bin}
+		if c.besideServer {
+			if r.dir, err = os.MkdirTemp(cfg.Dir, "cairn-bench-"); err != nil {
+				return nil, fmt.Errorf("cannot create the benchmark's directory: %w", err)
+			}
+			bed.Defer(func() error { return os.RemoveAll(r.dir) })
+			if hw.filesIn, err = filepath.Abs(r.dir); err != nil {
+				return nil, err
+			}
+		}
 		if r.deployment, err = deploy(ctx, bed, build, hw); err == nil {
 			err = c.prepare(r, ctx)
 		}
