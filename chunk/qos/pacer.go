@@ -18,7 +18,8 @@ import (
 // few of which are in flight at a time. While the guest is idle, copies run at the maximum rate.
 //
 // A light guest, which has few operations and spends less than half of its time waiting for them, does
-// not count as active. It leaves the rate alone, and only keeps the queue of copies short.
+// not count as active. It leaves the rate alone, and only keeps the queue of copies short. No copy starts
+// while it waits for a write or a flush, so that the sync for its commit has little else to write.
 //
 //	min ≤ rate ≤ max;  flying = runs sent and not answered
 type Pacer struct {
@@ -32,6 +33,10 @@ type Pacer struct {
 	waited   time.Duration // time that runs have spent in flight since latency was last updated
 	answered int           // runs answered in that time
 	latency  time.Duration // of a run, smoothed
+
+	askedAt  time.Duration // of the last call of Yield
+	yielded  bool          // its result
+	patience time.Duration // how much longer copies may yield; −paceWindow to yieldMost
 
 	windowAt  time.Duration
 	guestAt   time.Duration    // the guest's last completion; < 0: none
@@ -65,8 +70,10 @@ const (
 	lightCost = 5 * time.Millisecond   // an operation costs its latency, but at least this: 100 IOPS are light
 	lightLoad = 250 * time.Millisecond // above which the guest is active
 	// While the guest is light:
-	lightBlocks = 64 // blocks per request: 256 KiB
-	lightFlying = 4  // requests in flight
+	lightBlocks = 64                    // blocks per request: 256 KiB
+	lightFlying = 4                     // requests in flight
+	yieldShare  = 8                     // copies yield for at most an eighth of the time that they run,
+	yieldMost   = 20 * time.Millisecond // and for at most this long at a time
 
 	// While the guest is active:
 	PieceBlocks = 16 // blocks per request: 64 KiB
@@ -79,7 +86,7 @@ const (
 // NewPacer returns a Pacer with a maximum rate in bytes per second. It starts with a pause, because
 // it has no baseline yet.
 func NewPacer(now time.Duration, most int64) Pacer {
-	p := Pacer{max: max(float64(most), paceMin), min: paceMin, filledAt: now, windowAt: now, guestAt: -1, activeAt: -1, copying: restEvery}
+	p := Pacer{max: max(float64(most), paceMin), min: paceMin, filledAt: now, windowAt: now, guestAt: -1, activeAt: -1, patience: yieldMost, copying: restEvery}
 	p.rate = min(paceFirst, p.max)
 	return p
 }
@@ -169,6 +176,18 @@ func (p *Pacer) queue(now time.Duration) (blocks, requests int) {
 func (p *Pacer) Piece(now time.Duration, n int) int {
 	blocks, _ := p.queue(now)
 	return min(n, blocks)
+}
+
+// Yield reports whether a run should wait, given whether the guest waits for a write or a flush. Patience
+// returns only while the guest does not, because its write may be waiting for these very copies.
+func (p *Pacer) Yield(now time.Duration, guestWaits bool) bool {
+	if passed := now - p.askedAt; p.yielded {
+		p.patience = max(p.patience-passed, -paceWindow)
+	} else if !guestWaits {
+		p.patience = min(p.patience+passed/yieldShare, yieldMost)
+	}
+	p.askedAt, p.yielded = now, guestWaits && p.patience > 0 && !p.active(now)
+	return p.yielded
 }
 
 // Take reports whether a run of n bytes may be sent now. The bucket may be overdrawn by one run, so

@@ -53,3 +53,33 @@ func TestPacerKeepsTheMinimumThatIsSet(t *testing.T) {
 		}
 	}
 }
+
+func TestPacerYieldsToALightGuestWithinBounds(t *testing.T) {
+	for _, c := range []struct {
+		name            string
+		waits, of       int // ms
+		leastMs, mostMs int // of 10 s
+	}{
+		{"short waits", 2, 20, 1000, 1000},
+		{"long waits", 9, 20, 500, 10000 / yieldShare},
+		{"a write that needs the copies", 1, 1, 1, 20},
+	} {
+		p, yielded := NewPacer(0, 256<<20), 0
+		for ms := range 10000 {
+			if p.Yield(time.Duration(ms)*time.Millisecond, ms%c.of < c.waits) {
+				yielded++
+			}
+		}
+		if yielded < c.leastMs || yielded > c.mostMs {
+			t.Errorf("%s: copies yield for %d ms, want %d to %d", c.name, yielded, c.leastMs, c.mostMs)
+		}
+	}
+}
+
+// An active guest has the rate to protect it, and copies have their minimum.
+func TestPacerDoesNotYieldToAnActiveGuest(t *testing.T) {
+	p := newPaced(t)
+	if p.run(time.Second, false, every(1, time.Millisecond)); p.Yield(p.now, true) {
+		t.Error("copies yield")
+	}
+}

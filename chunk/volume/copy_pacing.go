@@ -55,6 +55,9 @@ func (e *Engine) takeCopy(t *transfer, n int) bool {
 		}
 		e.pace.SetMinimum(minimum)
 	}
+	if e.pace.Yield(e.now, !e.inFlight.empty() || e.flushAwaited()) {
+		return false
+	}
 	if !e.pace.Take(e.now, n) || e.cfg.Budget != nil && !e.cfg.Budget.Take(e.now, n) {
 		return false
 	}

@@ -3,6 +3,7 @@ package volume
 import (
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -254,7 +255,7 @@ func (e *Engine) complete(q *wire.Request, run []wire.Entry, rep *wire.Reply) bo
 // because the targets receive such writes directly.
 func (e *Engine) installRead(t *transfer, run []wire.Entry, rep *wire.Reply) {
 	es := make([]wire.Entry, 0, len(run))
-	data := make([]byte, 0, len(rep.Data))
+	data := bufferFor(rep)
 	for i, en := range rep.Entries {
 		if en.Version >= t.limit {
 			continue
@@ -267,9 +268,20 @@ func (e *Engine) installRead(t *transfer, run []wire.Entry, rep *wire.Reply) {
 	e.install(t, es, data)
 }
 
-// install writes entries to every target, and continues the transfer once all have accepted them.
+// bufferFor returns an empty buffer to which blocks of a reply can be appended in order. It is the reply's
+// own if possible, so blocks that keep their place are not copied.
+func bufferFor(rep *wire.Reply) []byte {
+	if rep.Pooled {
+		return rep.Data[:0]
+	}
+	return buffers.Get(len(rep.Data))[:0]
+}
+
+// install writes entries to every target, and continues the transfer once all have accepted them. Only then
+// does it recycle data, which is nil or from bufferFor: a request that has failed may still be being sent.
 func (e *Engine) install(t *transfer, es []wire.Entry, data []byte) {
 	landed := func() {
+		buffers.Put(data)
 		e.runDone(t)
 		t.bytes += uint64(len(data))
 		e.stats.RepairSteps++

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -242,4 +243,48 @@ func TestAttachIgnoresCopyOfEarlierAttempt(t *testing.T) {
 	second()
 	w.until("serving", func() bool { return w.e.State() == Serving })
 	w.same()
+}
+
+// startCopy begins a paced transfer of block 0 from store 0 to store 2.
+func (w *world) startCopy() *transfer {
+	t := &transfer{from: w.e.replicas[:1], to: w.e.replicas[2:], limit: ids.MaxVersion, paced: true,
+		runs: runs([]wire.Entry{w.stores[0].blocks[w.key(0)].en}), live: func() bool { return true }, ended: func(*failure) {}}
+	w.e.out = &w.out
+	w.e.runTransfer(t)
+	w.drain()
+	return t
+}
+
+func TestCopyYieldsToAGuestThatWaits(t *testing.T) {
+	for kind, begin := range map[wire.Kind]func(*world){
+		wire.Write: func(w *world) { w.write(1, 9) },
+		wire.Flush: func(w *world) { w.write(1, 9); w.until("written", w.idle); w.flush() },
+	} {
+		w := filled(t, 1, 4)
+		w.keep = func(_ int, q *wire.Request) bool { return q.Kind == kind }
+		begin(w)
+		copying := w.startCopy()
+		if !copying.held {
+			w.fail("a copy starts while the guest waits for a %s", kind)
+		}
+		if w.until("copied", func() bool { return copying.over }); w.idle() {
+			w.fail("the copy has waited for the end of a %s that hangs", kind)
+		}
+	}
+}
+
+func TestTransferInstallsFromTheBufferOfItsRead(t *testing.T) {
+	w, out := filled(t, 1, 4), Out{}
+	rep := &wire.Reply{Pooled: true, Data: buffers.Get(3 * ids.BlockSize)}
+	for b, version := range []ids.Version{1, 9, 1} { // the second was overwritten meanwhile
+		rep.Entries = append(rep.Entries, wire.Entry{Block: ids.Block(b), Version: version, Kind: wire.EntryData})
+		rep.Data[b*ids.BlockSize] = byte(b)
+	}
+	w.e.out = &out
+	w.e.installRead(&transfer{to: w.e.replicas[2:], limit: 5}, rep.Entries, rep)
+	if data := out.Sends[0].Req.Data; &data[0] != &rep.Data[0] {
+		t.Error("the data was copied to another buffer")
+	} else if len(data) != 2*ids.BlockSize || data[0] != 0 || data[ids.BlockSize] != 2 {
+		t.Error("the wrong blocks are installed")
+	}
 }

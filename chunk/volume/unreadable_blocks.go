@@ -131,7 +131,7 @@ func (e *Engine) installTwin(t *transfer, bad, twin wire.Entry) {
 			t.over = true
 			e.runDone(t)
 		case k == status.OK && e.complete(q, []wire.Entry{twin}, rep) && rep.Entries[0].Version == twin.Version:
-			en, data := rep.Entries[0], slices.Clone(rep.Data)
+			en, data := rep.Entries[0], append(bufferFor(rep), rep.Data...)
 			en.Layer = bad.Layer
 			en.Sum = wire.SealedSum(e.volume, en.Chunk, en.Layer, en.Block, en.Version, data, en.Tag)
 			e.install(t, []wire.Entry{en}, data)
