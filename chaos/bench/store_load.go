@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/internal/loop"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -141,6 +142,9 @@ type load struct {
 	each  time.Duration
 	next  func(q *wire.Request) // fills in a request of the load
 	timed func(time.Duration)   // if set, receives the latency of each operation
+	// onLoop starts the load on an event loop, as a host does. Its disk reads are then asynchronous, and their
+	// replies keep it there.
+	onLoop bool
 }
 
 // loadResult is how a load went.
@@ -193,9 +197,18 @@ func (o *openStore) run(ctx context.Context, l load) (loadResult, error) {
 	defer cancel()
 	start, cpu := time.Now(), ownCPU()
 	r.end = start.Add(l.each)
-	r.mu.Lock()
-	r.refill()
-	r.mu.Unlock()
+	begin := func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.refill()
+	}
+	if !l.onLoop {
+		begin()
+	} else if home, err := loop.For(volumeName); err != nil {
+		return loadResult{}, err
+	} else {
+		home.NewTask().Run(begin)
+	}
 	<-r.done
 	return loadResult{ops: r.ops, took: time.Since(start), cpu: ownCPU() - cpu, longest: r.longest}, r.err
 }
