@@ -97,7 +97,7 @@ func TestResult(t *testing.T) {
 		t.Errorf("single writes: %+v", j)
 	}
 	if r.Jobs[1].Met || !r.Jobs[5].Met {
-		t.Errorf("0.9 against 4 counts as met, or a job without a target as missed: %+v", r.Jobs)
+		t.Errorf("0.9 against 3.8 counts as met, or a job without a target as missed: %+v", r.Jobs)
 	}
 	if r.Kill.LongestWriteMs != 40 || r.Kill.WithoutAKillMs != 2 || r.Kill.Met {
 		t.Errorf("one kill of 501 ms: %+v", r.Kill)

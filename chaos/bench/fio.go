@@ -35,7 +35,6 @@ type job struct {
 	env        []string // extra environment for fio
 	target     float64  // minimum ratio of IOPS to the other server's; 0: no target
 	cpu        float64  // maximum ratio of server CPU time per I/O; 0: no target
-	floor      float64  // minimum ratio of IOPS to the floor's; 0: no target
 	once       bool     // no byte is written twice, which would cost a server with a cache nothing
 	finalFlush bool     // the run ends with a flush, which counts towards its time
 }

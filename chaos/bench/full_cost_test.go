@@ -123,10 +123,12 @@ func TestFloorKeepsThreeReplicas(t *testing.T) {
 
 func TestFloorDecidesTheVerdict(t *testing.T) {
 	v := &volumes{jobs: jobs[:2], others: []string{"null", "floor"}, stalls: []float64{1}}
-	same := [][]sample{{{IOPerS: 75}}, {{IOPerS: 1}}, {{IOPerS: 500}}, {{IOPerS: 100}}}
-	v.samples = map[string][][]sample{jobs[0].name: same, jobs[1].name: same}
+	at := func(rate float64) [][]sample {
+		return [][]sample{{{IOPerS: rate}}, {{IOPerS: 1}}, {{IOPerS: 500}}, {{IOPerS: 100}}}
+	}
+	v.samples = map[string][][]sample{jobs[0].name: at(95), jobs[1].name: at(75)}
 	table := v.result().table()
-	if !regexp.MustCompile(`(?s)0.75 +≥ 0.7 +met.*0.75 +≥ 0.8 +missed`).MatchString(table) {
+	if !regexp.MustCompile(`(?s)0.95 +≥ 0.9 +met.*0.75 +≥ 0.9 +missed`).MatchString(table) {
 		t.Error(table)
 	}
 }

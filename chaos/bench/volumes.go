@@ -17,19 +17,22 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// jobs are what a round measures, in this order.
+// jobs are what a round measures, in this order. Their targets are relative to qemu-nbd, and apply if the floor
+// is not measured. None asks for more than floorTarget does: qemu-nbd has one copy and neither checksums nor
+// encryption, and on one disk the floor reaches only 4.2 times its rate in deep 4k reads, 0.8 times in 1M writes
+// and 3.4 times in 1M reads.
 var jobs = []job{
-	{name: "4k random write, depth 32", rw: "randwrite", block: "4k", depth: 32, target: 2, floor: 0.7},
-	{name: "4k random read, depth 32", rw: "randread", block: "4k", depth: 32, target: 4, floor: 0.8},
-	{name: "4k random write, depth 1", rw: "randwrite", block: "4k", depth: 1, target: 0.8, floor: 0.7},
-	{name: "4k write + flush, depth 1", rw: "randwrite", block: "4k", depth: 1, fsync: true, target: 0.8, floor: 0.9},
-	{name: "4k random read, depth 1", rw: "randread", block: "4k", depth: 1, target: 2.5, floor: 0.85},
+	{name: "4k random write, depth 32", rw: "randwrite", block: "4k", depth: 32, target: 2},
+	{name: "4k random read, depth 32", rw: "randread", block: "4k", depth: 32, target: 3.8},
+	{name: "4k random write, depth 1", rw: "randwrite", block: "4k", depth: 1, target: 0.8},
+	{name: "4k write + flush, depth 1", rw: "randwrite", block: "4k", depth: 1, fsync: true, target: 0.8},
+	{name: "4k random read, depth 1", rw: "randread", block: "4k", depth: 1, target: 2.5},
 	{name: "4k 70 % read, depth 32", rw: "randrw", block: "4k", depth: 32},
 	{name: "4k write, 4 disks, depth 8", rw: "randwrite", block: "4k", depth: 8, several: true},
-	{name: "64k random write, depth 8", rw: "randwrite", block: "64k", depth: 8, floor: 0.7, once: true},
+	{name: "64k random write, depth 8", rw: "randwrite", block: "64k", depth: 8, once: true},
 	{name: "64k random read, depth 8", rw: "randread", block: "64k", depth: 8},
-	{name: "1M write, depth 4", rw: "write", block: "1M", depth: 4, target: 1, floor: 0.8, once: true},
-	{name: "1M read, depth 4", rw: "read", block: "1M", depth: 4, target: 5, floor: 1},
+	{name: "1M write, depth 4", rw: "write", block: "1M", depth: 4, target: 0.7, once: true},
+	{name: "1M read, depth 4", rw: "read", block: "1M", depth: 4, target: 3},
 }
 
 // Others lists the optional sides, in addition to a default cluster and qemu-nbd: a cluster without
@@ -42,6 +45,9 @@ type VolumesConfig struct {
 	Beside []string // of Others
 	Only   string   // jobs with this in their name
 }
+
+// floorTarget is the minimum ratio of IOPS to the floor's, in every job.
+const floorTarget = 0.9
 
 // stallTargetMs is the longest write a server's death may cost.
 const stallTargetMs = 500
@@ -245,7 +251,7 @@ func (v *volumes) result() *Result {
 			x.Others = append(x.Others, OtherResult{figures(other), ratioOf(other, reference, sample.ioPerS)})
 		}
 		if i := slices.Index(v.others, "floor"); i >= 0 {
-			x.FloorRatio, x.FloorTarget = ratioOf(cairn, v.samples[j.name][2+i], sample.ioPerS), j.floor
+			x.FloorRatio, x.FloorTarget = ratioOf(cairn, v.samples[j.name][2+i], sample.ioPerS), floorTarget
 		}
 		r.Jobs = append(r.Jobs, x)
 	}
