@@ -32,7 +32,7 @@ run: build # a three-host cluster on this machine
 	$(CAIRN) up
 demo: deps build # a real guest on a replicated volume, while processes are killed
 	$(CAIRN) demo
-bench: deps build # as root: the figures of docs/explanation/performance.md; AGAINST names other builds in place of the latest release
+bench: deps optimized # as root: the figures of docs/explanation/performance.md; AGAINST names other builds in place of the latest release
 	@.ci/provide postgresql
 	go build -o bin/cairn-floor ./chaos/bench/floor
 	against="$(AGAINST)" && $(CAIRN) bench production $$against --each 1s --size 128M $(BENCH)
