@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -339,8 +340,6 @@ func (e *Engine) viewAll(c *chunk, p piece) {
 	rd.first, rd.count = e.blocks(p)
 	if rd.states() {
 		rd.kinds = make([]wire.EntryKind, rd.count)
-	} else {
-		rd.buf = make([]byte, int(rd.count)*ids.BlockSize)
 	}
 	e.beginViews(rd, []run{{0, rd.count}})
 }
@@ -371,8 +370,27 @@ func holesOf(es []wire.Entry) (out []run) {
 	return out
 }
 
-// beginViews fills the holes of a read from the origins. The read's data is in rd.buf.
+// copyAround copies the blocks of src that are not in holes.
+func copyAround(dst, src []byte, holes []run) {
+	at := uint32(0)
+	for _, h := range holes {
+		if r := (run{at, h.at - at}); r.n > 0 {
+			copy(r.in(dst), r.in(src))
+		}
+		at = h.at + h.n
+	}
+	if end := int(at) * ids.BlockSize; end < len(src) {
+		copy(dst[end:], src[end:])
+	}
+}
+
+// beginViews fills the holes of a read from the origins. The other blocks are in rd.buf, which it replaces
+// by a recycled buffer. That has old content, so every view must write all of its part.
 func (e *Engine) beginViews(rd *read, holes []run) {
+	if own := rd.buf; !rd.states() {
+		rd.buf = buffers.Get(int(rd.count) * ids.BlockSize)
+		copyAround(rd.buf, own, holes)
+	}
 	rd.until, rd.since = e.counter, e.now
 	rd.views = 1 // held until all views have been started
 	e.viewing = append(e.viewing, rd)
@@ -542,7 +560,13 @@ func (e *Engine) viewed(i ids.ChunkIndex, o *origin, from *replica, v *view, rep
 	if len(holes) != 1 || holes[0].n != v.count {
 		v.rd.shown = true
 	}
-	copy(v.dst, rep.Data)
+	switch {
+	case v.rd.states() || len(rep.Data) == 0:
+	case rep.Pooled && len(rep.Data) == len(v.rd.buf): // the view is the whole read
+		v.dst, v.rd.buf, rep.Data = rep.Data, rep.Data, v.rd.buf
+	default:
+		copyAround(v.dst, rep.Data, holes)
+	}
 	for _, h := range holes {
 		v.rd.views++
 		e.startView(i, &view{rd: v.rd, level: v.level + 1, first: v.first + ids.Block(h.at), count: h.n, dst: h.in(v.dst)})
@@ -570,7 +594,11 @@ func (e *Engine) viewDone(rd *read, k status.Kind) {
 		e.start(rd.piece)
 		e.freeRead(rd)
 	default:
-		e.readDone(rd, rd.buf, rd.failed)
+		buf := rd.buf
+		given := buf != nil && rd.failed == status.OK && rd.exchange(buf)
+		if e.readDone(rd, buf, rd.failed); !given {
+			buffers.Put(buf)
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/cipher"
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -386,7 +387,7 @@ func (e *Engine) viewHeader(p piece) {
 	rd := e.newRead()
 	rd.op, rd.piece, rd.until, rd.views, rd.since = p.op, p, e.counter, 1, e.now
 	rd.first, rd.count = e.blocks(p)
-	rd.buf = make([]byte, int(rd.count)*ids.BlockSize)
+	rd.buf = buffers.Get(int(rd.count) * ids.BlockSize)
 	e.viewing = append(e.viewing, rd)
 	e.startView(ids.HeaderChunk, &view{rd: rd, level: p.op.Origin, first: rd.first, count: rd.count, dst: rd.buf})
 }

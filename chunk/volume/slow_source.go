@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -59,6 +60,9 @@ func (e *Engine) sendHedge(h *hedge) (sent, hope bool) {
 			e.viewReply(h.index, o, best, gen, v, q, rep)
 		case !r.up: // it may be asked again over its next connection
 			h.asked = slices.DeleteFunc(h.asked, func(o *replica) bool { return o == r })
+		}
+		if rep.Pooled {
+			buffers.Put(rep.Data)
 		}
 	}})
 	return true, true
