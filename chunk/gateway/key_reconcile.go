@@ -201,7 +201,7 @@ func (v *Volume) showsOlder(ctx context.Context, below ids.Version) (bool, error
 		return false, nil
 	}
 	found := errors.New("found")
-	err := v.eachOlder(ctx, below, func(_, _ uint64) error { return found })
+	err := v.eachOlder(ctx, below, func([]byteRange) error { return found })
 	if errors.Is(err, found) {
 		return true, nil
 	}

@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"sync"
 
 	"github.com/cairnstore/cairn/chunk/cipher"
 	"github.com/cairnstore/cairn/chunk/copier"
@@ -233,13 +234,19 @@ func (v *Volume) rewrite(ctx context.Context, from ids.Version) error {
 		}
 	}
 	var unreadable error
-	err := v.eachOlder(ctx, from, func(off, n uint64) error {
-		v.copyOffset.Store(off)
-		err := v.rewriteRange(ctx, off, n)
-		if status.Of(err) == status.IO {
-			unreadable, err = cmp.Or(unreadable, err), nil
+	var first sync.Once
+	skip := func(err error) { first.Do(func() { unreadable = err }) }
+	err := v.eachOlder(ctx, from, func(ranges []byteRange) error {
+		g := copier.NewGroup(ctx, copier.Depth)
+		for len(ranges) > 0 {
+			batch := firstBatch(ranges)
+			ranges = ranges[len(batch):]
+			g.Start(func(ctx context.Context) error { return v.rewriteBatch(ctx, batch, skip) })
 		}
-		return err
+		if err := g.Wait(); ctx.Err() == nil {
+			return err
+		}
+		return errDetached
 	})
 	if err != nil {
 		return err
@@ -249,9 +256,11 @@ func (v *Volume) rewrite(ctx context.Context, from ids.Version) error {
 
 var errDetached = status.New(status.Unavailable, "the volume was detached meanwhile")
 
-// eachOlder calls f for each range, of at most one piece, in which the volume's own data is older
-// than a version. It stops at the first error.
-func (v *Volume) eachOlder(ctx context.Context, than ids.Version, f func(off, n uint64) error) error {
+type byteRange struct{ off, n uint64 }
+
+// eachOlder calls f for each chunk in which some of the volume's own data is older than a version. It
+// passes those ranges, each of at most one piece, and stops at the first error.
+func (v *Volume) eachOlder(ctx context.Context, than ids.Version, f func([]byteRange) error) error {
 	v.mu.Lock()
 	chunks := v.engine.Chunks()
 	v.mu.Unlock()
@@ -260,14 +269,19 @@ func (v *Volume) eachOlder(ctx context.Context, than ids.Version, f func(off, n 
 		if err != nil {
 			return err
 		}
+		var ranges []byteRange
 		for _, r := range runs {
 			off := uint64(i)*v.chunkBytes + uint64(r.First)*ids.BlockSize
 			end := min(off+uint64(r.Count)*ids.BlockSize, v.Size())
 			for ; !r.Zero && off < end; off += copier.Piece {
-				if err := f(off, min(copier.Piece, end-off)); err != nil {
-					return err
-				}
+				ranges = append(ranges, byteRange{off, min(copier.Piece, end-off)})
 			}
+		}
+		if len(ranges) == 0 {
+			continue
+		}
+		if err := f(ranges); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -290,17 +304,44 @@ func (v *Volume) listOlder(ctx context.Context, i ids.ChunkIndex, than ids.Versi
 	return l.Runs, nil
 }
 
-// rewriteRange rewrites one range with the current key.
-func (v *Volume) rewriteRange(ctx context.Context, off, n uint64) error {
-	w := make(waiter, 1)
-	v.step(&volume.Submit{Ops: []*volume.Op{{Kind: volume.OpRenew, Off: off, Len: n, User: w}}})
-	select {
-	case k := <-w:
-		if k != status.OK {
-			return status.Errorf(k, "cannot rewrite the data at offset %d: %s", off, k)
+// batchRanges is the most ranges that a rekey submits together.
+const batchRanges = 32
+
+// firstBatch returns the leading ranges that together fit into a piece. Fragmented data has a range for
+// every few blocks, and each would otherwise cost a round trip.
+func firstBatch(ranges []byteRange) []byteRange {
+	var bytes uint64
+	for i, r := range ranges {
+		if bytes += r.n; bytes > copier.Piece || i == batchRanges {
+			return ranges[:i]
 		}
-		return nil
-	case <-ctx.Done():
-		return errDetached
 	}
+	return ranges
+}
+
+// rewriteBatch rewrites ranges with the current key. It passes the errors of unreadable ones to skip.
+func (v *Volume) rewriteBatch(ctx context.Context, batch []byteRange, skip func(error)) error {
+	ops, done := make([]*volume.Op, len(batch)), make([]waiter, len(batch))
+	for i, r := range batch {
+		done[i] = make(waiter, 1)
+		ops[i] = &volume.Op{Kind: volume.OpRenew, Off: r.off, Len: r.n, User: done[i]}
+	}
+	v.copyOffset.Store(batch[0].off)
+	v.step(&volume.Submit{Ops: ops})
+	for i, r := range batch {
+		select {
+		case k := <-done[i]:
+			if k == status.OK {
+				continue
+			}
+			err := status.Errorf(k, "cannot rewrite the data at offset %d: %s", r.off, k)
+			if k != status.IO {
+				return err
+			}
+			skip(err)
+		case <-ctx.Done():
+			return errDetached
+		}
+	}
+	return nil
 }

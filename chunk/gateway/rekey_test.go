@@ -342,3 +342,52 @@ func TestEncryptionSurvivesBadHeaderBlock(t *testing.T) {
 		}
 	}
 }
+
+// fragmented returns a volume in which every other one of the first 200 blocks has data.
+func fragmented(r *rig) *Volume {
+	v := r.attach()
+	for b := uint64(0); b < 200; b += 2 {
+		r.write(v, b, byte(b+1))
+	}
+	r.settled(v)
+	return v
+}
+
+func TestRekeyRewritesFragmentsTogether(t *testing.T) {
+	r := newRig(t, "old", state.Format)
+	v := fragmented(r)
+	var trips atomic.Int32
+	r.inject(faults{batch: func(reqs []*wire.Request) {
+		if slices.ContainsFunc(reqs, func(q *wire.Request) bool { return q.Kind == wire.Read }) {
+			trips.Add(1)
+		}
+	}})
+	r.must(r.g.Rekey(r.patience(), "v", "new"))
+	if trips.Load() > 25 {
+		t.Errorf("100 fragments and the header were read in %d round trips", trips.Load())
+	}
+	if older, err := v.showsOlder(r.patience(), v.keyFrom()); older || err != nil {
+		t.Errorf("blocks have an older key: %v", err)
+	}
+	for b := uint64(0); b < 200; b += 2 {
+		r.expect(v, b, byte(b+1))
+	}
+}
+
+func TestRekeyRewritesAllButUnreadableFragments(t *testing.T) {
+	r := newRig(t, "old", state.Format)
+	v := fragmented(r)
+	r.inject(faults{request: func(q *wire.Request) status.Kind {
+		if q.Kind == wire.Read && (q.Block == 40 || q.Block == 140) {
+			return status.Corrupt
+		}
+		return status.OK
+	}})
+	if err := r.g.Rekey(r.patience(), "v", "new"); status.Of(err) != status.IO {
+		t.Errorf("the rekey says %v", err)
+	}
+	runs, err := v.listOlder(r.patience(), 0, v.keyFrom())
+	if r.must(err); len(runs) != 2 || runs[0].First != 40 || runs[1].First != 140 {
+		t.Errorf("the blocks with the old key are %v", runs)
+	}
+}

@@ -54,6 +54,7 @@ type process struct {
 // faults alter the replies that the gateway receives.
 type faults struct {
 	request func(*wire.Request) status.Kind         // sees each request; a result other than OK replaces the store's reply
+	batch   func([]*wire.Request)                   // sees the requests that are sent together
 	reply   func(*wire.Reply)                       // sees each reply of the store before the gateway does
 	command func(*pb.Command) error                 // sees each command before it is applied
 	applied func(*pb.Command) error                 // and after
@@ -167,6 +168,9 @@ func (p *process) injected() faults {
 func (p *process) Submit(reqs []*wire.Request, sink wire.Sink) {
 	f := p.injected()
 	sink = roomSink{sink, p}
+	if f.batch != nil {
+		f.batch(reqs)
+	}
 	for _, q := range reqs {
 		p.waiting.Store(q.ID, fmt.Sprintf("%v of chunk %v, block %d, version %v", q.Kind, q.Chunk, q.Block, q.Version))
 		k := status.OK
