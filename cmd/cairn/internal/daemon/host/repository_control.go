@@ -195,14 +195,22 @@ func (h *Host) runRepositoryJob(input []byte, later laterInput, out repositorySt
 		}
 		_ = to.Close() // the caller recognizes incomplete output
 	}()
-	for {
-		buf := make([]byte, 64<<10) // a message must not be changed after it is sent
+	return relayOutput(output, out.Send)
+}
+
+// relayBytes is the most output in one message. For a message of more than 32 KiB, gRPC clears a
+// buffer of 1 MiB at both ends.
+const relayBytes = 32<<10 - 16
+
+// relayOutput sends a job's output as it arrives.
+func relayOutput(output io.Reader, send func(*pb.RepositoryReply) error) error {
+	for buf := make([]byte, relayBytes); ; {
 		n, err := output.Read(buf)
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err == nil {
-			err = out.Send(&pb.RepositoryReply{Output: buf[:n]})
+			err = send(&pb.RepositoryReply{Output: bytes.Clone(buf[:n])}) // a message must not be changed after it is sent
 		}
 		if err != nil {
 			return err
