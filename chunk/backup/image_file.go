@@ -15,9 +15,9 @@ import (
 // directAlignment suits O_DIRECT on all common devices.
 const directAlignment = 4096
 
-// imageFile writes past the page cache where the file system allows it. That takes much less CPU time,
+// ImageFile writes past the page cache where the file system allows it. That takes much less CPU time,
 // and a restore of a large disk does not evict what the machine has cached.
-type imageFile struct {
+type ImageFile struct {
 	cached, direct *os.File    // the same file; direct may be nil
 	refused        atomic.Bool // the file system has refused a direct write
 
@@ -25,16 +25,17 @@ type imageFile struct {
 	mu sync.RWMutex
 }
 
-func newImageFile(f *os.File) *imageFile {
-	w := &imageFile{cached: f}
+// NewImageFile returns a writer for f.
+func NewImageFile(f *os.File) *ImageFile {
+	w := &ImageFile{cached: f}
 	if st, err := f.Stat(); err == nil && st.Mode().IsRegular() {
 		w.direct, _ = os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", f.Fd()), os.O_WRONLY|syscall.O_DIRECT, 0)
 	}
 	return w
 }
 
-// close leaves the caller's file open. Direct writes are durable only once that has been synced.
-func (w *imageFile) close() error {
+// Close leaves the caller's file open. Direct writes are durable only once that has been synced.
+func (w *ImageFile) Close() error {
 	if w.direct == nil {
 		return nil
 	}
@@ -42,7 +43,7 @@ func (w *imageFile) close() error {
 }
 
 // WriteAt implements io.WriterAt.
-func (w *imageFile) WriteAt(p []byte, off int64) (int, error) {
+func (w *ImageFile) WriteAt(p []byte, off int64) (int, error) {
 	if w.direct != nil && !w.refused.Load() && len(p) <= PieceBytes && (off|int64(len(p)))%directAlignment == 0 {
 		n, err := w.writeDirect(p, off)
 		if !errors.Is(err, syscall.EINVAL) {
@@ -58,7 +59,7 @@ func (w *imageFile) WriteAt(p []byte, off int64) (int, error) {
 	return w.cached.WriteAt(p, off)
 }
 
-func (w *imageFile) writeDirect(p []byte, off int64) (n int, err error) {
+func (w *ImageFile) writeDirect(p []byte, off int64) (n int, err error) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	if uintptr(unsafe.Pointer(unsafe.SliceData(p)))%directAlignment == 0 {

@@ -17,7 +17,7 @@ func TestImageFileTakesWritesOfAnyAlignment(t *testing.T) {
 		}
 		want := make([]byte, 3*PieceBytes+700)
 		rand.Read(want)
-		w := newImageFile(f)
+		w := NewImageFile(f)
 		w.refused.Store(refused)
 		shifted := append(make([]byte, 21, 21+PieceBytes), want[PieceBytes:2*PieceBytes]...)[21:]
 		for _, write := range []struct {
@@ -33,7 +33,7 @@ func TestImageFileTakesWritesOfAnyAlignment(t *testing.T) {
 				t.Fatalf("write at %d: %d bytes, %v", write.off, n, err)
 			}
 		}
-		if err := w.close(); err != nil {
+		if err := w.Close(); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := w.WriteAt(want[:PieceBytes], 0); w.direct != nil && !w.refused.Load() && (err == nil || !strings.Contains(err.Error(), f.Name())) {

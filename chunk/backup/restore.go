@@ -98,8 +98,8 @@ func (r *Repo) RestoreWith(ctx context.Context, x *Index, o RestoreOptions) (err
 		defer r.Hold(ctx, x)()
 	}
 	if f, ok := s.To.(*os.File); ok {
-		image := newImageFile(f)
-		defer func() { err = cmp.Or(err, image.close()) }()
+		image := NewImageFile(f)
+		defer func() { err = cmp.Or(err, image.Close()) }()
 		if s.To = image; s.There == nil && s.Zero == nil {
 			s.To = Sparse(image)
 		}

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"time"
 
@@ -114,7 +115,7 @@ type repoFrame struct {
 	Error  string
 }
 
-// repoSink receives the bulk data of an operation. It is nil, an io.WriterAt or a *remoteBackup.
+// repoSink receives the bulk data of an operation. It is nil, a *remoteBackup or an io.WriterAt that reads as zeros.
 type repoSink any
 
 // Ask runs the operation op, a key of repoOperations, and decodes its result into result.
@@ -260,8 +261,13 @@ func (r *replyReader) Read(p []byte) (int, error) {
 }
 
 // readFrames acts on the output of an operation, and returns the operation's error.
-func (r RepoRef) readFrames(from io.Reader, host string, data repoSink, result any) error {
+func (r RepoRef) readFrames(from io.Reader, host string, data repoSink, result any) (err error) {
 	file, _ := data.(io.WriterAt)
+	if f, ok := data.(*os.File); ok { // as a restore in this process would write it
+		image := backup.NewImageFile(f)
+		defer func() { err = cmp.Or(err, image.Close()) }()
+		file = backup.Sparse(image)
+	}
 	attached, _ := data.(*remoteBackup)
 	var bar admin.Progress
 	defer func() {
