@@ -156,7 +156,9 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 		}
 		if len(holes) > 0 {
 			rd.buf = rep.Data
-			e.beginViews(rd, holes)
+			if e.beginViews(rd, holes); rep.Pooled {
+				buffers.Put(rep.Data)
+			}
 			return
 		}
 		recycle := rep.Pooled && !rd.exchange(rep.Data)
