@@ -71,6 +71,9 @@ func (d *faultyDisk) Submit(op *disk.Op) {
 	if op.Kind == disk.Sync && d.w.chance(2) && !d.failNext {
 		d.apply(&disk.Op{Kind: disk.Sync})
 	}
+	if op.Kind == disk.Read {
+		op = distinct(op)
+	}
 	d.pending = append(d.pending, op)
 	lane := &d.lanes[op.Kind]
 	if op.Kind == disk.Write && d.node.staging.used { // concurrent writes complete in any order
@@ -81,6 +84,16 @@ func (d *faultyDisk) Submit(op *disk.Op) {
 	}
 	*lane = max(*lane, d.w.now, d.hungUntil) + d.latency(op.Kind)
 	d.complete(op, d.life, *lane-d.w.now)
+}
+
+// distinct returns op at a new address. That is how a timer knows its operation, and stores recycle their reads.
+func distinct(op *disk.Op) *disk.Op {
+	own := *op
+	own.Done = func(err error) {
+		op.Burst = own.Burst
+		op.Done(err)
+	}
+	return &own
 }
 
 func (d *faultyDisk) latency(k disk.Kind) time.Duration {
