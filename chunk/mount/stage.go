@@ -104,7 +104,7 @@ func (s *StageFile) mapHuge(fd int) (err error) {
 	if s.reserved, err = unix.Mmap(-1, 0, stageFileBytes+hugePage, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err != nil {
 		return err
 	}
-	aligned := s.reserved[-uintptr(unsafe.Pointer(&s.reserved[0]))%hugePage:][:stageFileBytes]
+	aligned := s.reserved[-uintptr(unsafe.Pointer(&s.reserved[0]))%hugePage:][:stageFileBytes:stageFileBytes]
 	if _, err = unix.MmapPtr(fd, 0, unsafe.Pointer(&aligned[0]), stageFileBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_FIXED); err != nil {
 		return err
 	}

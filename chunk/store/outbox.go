@@ -13,6 +13,7 @@ import (
 
 // caller is the sink of one call to Submit.
 type caller struct {
+	s    *Store
 	sink wire.Sink
 	same bool // the sink's type is comparable
 }
@@ -21,7 +22,7 @@ type caller struct {
 func (s *Store) callerOf(sink wire.Sink) *caller {
 	c := s.lastCaller.Load()
 	if c == nil || !c.same || c.sink != sink {
-		c = &caller{sink: sink, same: reflect.TypeOf(sink).Comparable()}
+		c = &caller{s: s, sink: sink, same: reflect.TypeOf(sink).Comparable()}
 		s.lastCaller.Store(c)
 	}
 	return c

@@ -40,14 +40,13 @@ type read struct {
 	depth      []uint16  // per entry: 0 for layer, i for chain[i-1]; nil without a chain
 	fewDep     [4]uint16 // backing array of depth for a small read
 	failed     atomic.Pointer[error]
-	s          *Store
-	generation uint64  // of the chunk, for a frozen read
-	tags       *tags   // nil if none is encrypted; a pointer keeps the struct small
-	run        runRead // for the usual read, which has only one run
+	generation uint64   // of the chunk, for a frozen read
+	tags       *tags    // nil if none is encrypted; a pointer keeps the struct small
+	run        *runRead // for the usual read, which has only one run; kept for reuse
 }
 
 // spareReads holds those that were answered from their data.
-var spareReads = sync.Pool{New: func() any { return new(read) }}
+var spareReads = sync.Pool{New: func() any { return &read{run: new(runRead)} }}
 
 // attempt says what is known of earlier reads of the same blocks.
 type attempt uint8
@@ -61,7 +60,7 @@ const (
 // read handles a Read request.
 func (s *Store) read(c *caller, v *vol, q *wire.Request, out *outbox) error {
 	r := spareReads.Get().(*read)
-	r.c, r.s, r.id, r.flags, r.vol, r.chunk, r.layer, r.block, r.chain = c, s, q.ID, q.Flags, q.Volume, q.Chunk, q.Layer, q.Block, q.Chain
+	r.c, r.id, r.flags, r.vol, r.chunk, r.layer, r.block, r.chain = c, q.ID, q.Flags, q.Volume, q.Chunk, q.Layer, q.Block, q.Chain
 	small := int(q.Count) <= len(r.few)
 	if small {
 		r.ents = r.few[:q.Count]
@@ -285,7 +284,7 @@ func (s *Store) startRead(r *read, out *outbox) {
 func (r *read) submit(ops []*disk.Op) {
 	r.left.Store(int32(len(ops)))
 	for _, op := range ops {
-		r.s.disk.Submit(op)
+		r.c.s.disk.Submit(op)
 	}
 }
 
@@ -312,9 +311,9 @@ func (r *read) gotRun(b *disk.Burst, err error) {
 		defer b.End()
 	}
 	if b.Rest == nil {
-		b.Rest = &burstReplies{r.s, outboxes.Get().(*outbox)}
+		b.Rest = &burstReplies{r.c.s, outboxes.Get().(*outbox)}
 	}
-	r.s.finishRead(r, true, b.Rest.(*burstReplies).out)
+	r.c.s.finishRead(r, true, b.Rest.(*burstReplies).out)
 }
 
 // burstReplies collects the replies to the reads that a burst has completed.
@@ -384,7 +383,7 @@ func (s *Store) answerRead(r *read, wrong int, out *outbox) {
 		rep.Incarnation, rep.Count64 = s.incarnation, r.generation
 	}
 	out.reply(r.c, rep)
-	*r = read{run: runRead{Op: disk.Op{Done: r.run.Done}}}
+	*r = read{run: r.run}
 	spareReads.Put(r)
 }
 
@@ -402,7 +401,7 @@ func (r *read) withEntries(rep *wire.Reply) *wire.Reply {
 		rep.Entries[i] = wire.Entry{Chunk: r.chunk, Layer: r.layerOf(i), Block: r.block + ids.Block(i), Version: e.version, Sum: e.sum, Kind: wire.EntryKind(e.kind), Tag: r.tag(i)}
 	}
 	if r.flags&wire.FlagFrozen != 0 {
-		rep.Incarnation, rep.Count64 = r.s.incarnation, r.generation
+		rep.Incarnation, rep.Count64 = r.c.s.incarnation, r.generation
 	}
 	return rep
 }

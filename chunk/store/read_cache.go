@@ -11,7 +11,7 @@ import (
 // fromMemory fills the start of b, a run that begins with entry i and is stored at off. It returns the
 // number of bytes.
 func (r *read) fromMemory(i int, off int64, b []byte) (n int) {
-	s := r.s
+	s := r.c.s
 	switch {
 	case r.flags&wire.FlagDirect != 0:
 	case s.cfg.Cache == nil:
@@ -28,12 +28,12 @@ func (r *read) fromMemory(i int, off int64, b []byte) (n int) {
 
 // offerToCache is called with verified data from the disk. Copies and checks of replicas do not count as use.
 func (r *read) offerToCache() {
-	if r.s.cfg.Cache == nil || r.flags&(wire.FlagRaw|wire.FlagDirect) != 0 {
+	if r.c.s.cfg.Cache == nil || r.flags&(wire.FlagRaw|wire.FlagDirect) != 0 {
 		return
 	}
 	for i := range r.ents {
 		if r.ents[i].kind == kindData {
-			r.s.cfg.Cache.Offer(r.cacheKey(i), r.buf[i*blockBytes:(i+1)*blockBytes])
+			r.c.s.cfg.Cache.Offer(r.cacheKey(i), r.buf[i*blockBytes:(i+1)*blockBytes])
 		}
 	}
 }

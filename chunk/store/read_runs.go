@@ -33,7 +33,7 @@ func (u diskRun) end() int64 { return u.off + int64(len(u.b)) }
 // only their own blocks, so neither are combined.
 func (r *read) readRuns(runs []diskRun, direct bool) {
 	if len(runs) == 1 {
-		r.submit([]*disk.Op{r.runOp(&r.run, runs[0], direct)})
+		r.submit([]*disk.Op{r.runOp(r.run, runs[0], direct)})
 		return
 	}
 	combine := direct && r.flags&wire.FlagDirect == 0
@@ -63,10 +63,11 @@ type runRead struct {
 	bufs [1][]byte
 }
 
-// runOp makes op the read of one run. It is new, or else part of r.
+// runOp makes op the read of one run. It is new, or else r.run.
 func (r *read) runOp(op *runRead, u diskRun, direct bool) *disk.Op {
-	op.Kind, op.Direct, op.Prompt, op.Off = disk.Read, direct, r.flags&wire.FlagDirect == 0, u.off
-	if op.bufs[0], op.Bufs = u.b, op.bufs[:]; op.Done == nil {
+	done := op.Done
+	op.Op = disk.Op{Kind: disk.Read, Direct: direct, Prompt: r.flags&wire.FlagDirect == 0, Off: u.off, Bufs: op.bufs[:]}
+	if op.bufs[0], op.Done = u.b, done; done == nil {
 		op.Done = func(err error) { r.gotRun(op.Burst, err) }
 	}
 	return &op.Op
@@ -83,7 +84,7 @@ func (r *read) spanOp(runs []diskRun) *disk.Op {
 			runs[0].seg.badSpan.Store(true)
 			r.left.Add(int32(len(runs) - 1))
 			for _, u := range runs {
-				r.s.disk.Submit(r.runOp(new(runRead), u, true))
+				r.c.s.disk.Submit(r.runOp(new(runRead), u, true))
 			}
 			return
 		}

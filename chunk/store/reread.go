@@ -54,7 +54,7 @@ func (r *read) repeat() {
 	r.attempt, r.buf = repeated, buffers.Get(len(r.buf))
 	var ops []*disk.Op
 	eachRun(r.ents, r.buf, func(_ int, off int64, b []byte) bool {
-		ops = append(ops, readOp(r.s.disk, b, off, r.needsConfirming(), func(err error) { r.gotRun(nil, err) }))
+		ops = append(ops, readOp(r.c.s.disk, b, off, r.needsConfirming(), func(err error) { r.gotRun(nil, err) }))
 		return true
 	})
 	r.submit(ops)
