@@ -7,14 +7,13 @@ import (
 	_ "embed"
 	"fmt"
 	"html/template"
-
 	"time"
 )
 
 //go:embed page.html
 var pageText string
 
-var page = template.Must(template.New("page").Funcs(template.FuncMap{
+var pageFuncs = template.FuncMap{
 	"chart": chart,
 	"many":  many,
 	"span":  func(seconds float64) string { return (time.Duration(seconds) * time.Second).String() },
@@ -23,12 +22,12 @@ var page = template.Must(template.New("page").Funcs(template.FuncMap{
 	"word": func(v Verdict) string {
 		return map[Verdict]string{Passed: "kept", Failed: "violated", Void: "not tested"}[v]
 	},
-}).Parse(pageText))
+}
 
 // HTML returns the report as a self-contained page that needs no scripts, fonts or network.
 func (r *Report) HTML() ([]byte, error) {
 	var b bytes.Buffer
-	err := page.Execute(&b, r)
+	err := template.Must(template.New("page").Funcs(pageFuncs).Parse(pageText)).Execute(&b, r)
 	return b.Bytes(), err
 }
 

@@ -32,8 +32,6 @@ type Static struct {
 //go:embed static.yaml.tmpl
 var staticText string
 
-var staticTemplate = template.Must(template.New("").Parse(staticText))
-
 // Check refuses a description that is invalid for any volume.
 func (r Static) Check() error {
 	namespace, claim, _ := strings.Cut(r.Claim, "/")
@@ -78,7 +76,7 @@ func Manifest(ctx context.Context, s *admin.Session, r Static) (string, error) {
 		}
 	}
 	var out strings.Builder
-	err = staticTemplate.Execute(&out, map[string]any{"R": r, "Name": fmt.Sprintf("cairn-%d-%.8s", v.Id, cmp.Or(v.cluster, "0")), "Handle": v.handle().String(),
+	err = template.Must(template.New("").Parse(staticText)).Execute(&out, map[string]any{"R": r, "Name": fmt.Sprintf("cairn-%d-%.8s", v.Id, cmp.Or(v.cluster, "0")), "Handle": v.handle().String(),
 		"Bytes": fmt.Sprint(v.SizeBytes), "Driver": Name, "Key": topologyKey, "Cluster": cluster, "Namespace": namespace, "Claim": claim})
 	return out.String(), err
 }
