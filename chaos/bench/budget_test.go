@@ -136,7 +136,7 @@ func (c *ownInstructions) step(pc uintptr) {
 	case pc == f.Entry():
 		c.entry, c.nAtEntry, c.preempted = pc, c.n, false
 	}
-	if strings.Contains(name, "cairnstore/cairn/") {
+	if strings.Contains(name, "cairnstore/cairn/") && !strings.HasSuffix(name, ".fusedBlockSum") { // other CPUs use hash/crc32
 		c.n++
 	}
 }

@@ -297,7 +297,6 @@ func (s *Store) wrote(g *group, err error) {
 
 // answerAll sends the replies that were waiting for the group.
 func (g *group) answerAll(out *outbox) {
-	out.replies = slices.Grow(out.replies, len(g.done))
 	for _, a := range g.done {
 		out.reply(a.c, a.rep)
 	}

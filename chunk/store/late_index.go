@@ -41,6 +41,12 @@ func (l *storeLock) add(c *chunk, r *record, loc uint64) {
 }
 
 func (l *storeLock) completeIndex() {
+	if len(l.late) > 0 {
+		l.indexLate()
+	}
+}
+
+func (l *storeLock) indexLate() {
 	for i := range l.late {
 		r := &l.late[i]
 		must(l.s.index(r.c, &r.record, r.loc, 0) == nil, "a write was staged without its index pages")
@@ -51,8 +57,9 @@ func (l *storeLock) completeIndex() {
 // mayIndexLate reports whether a request has the same outcome without the late records, and may add to them. A write
 // with a higher version wins over them anyway, and a store with room takes it whatever they add.
 func (s *Store) mayIndexLate(q *wire.Request) bool {
-	return q.Kind == wire.Write && q.Flags&wire.FlagDurable == 0 && q.Version > s.mu.top && s.mu.blocks+q.Count <= maxLateBlocks &&
-		s.idx.serving && s.live+maxLateBlocks <= s.dataLimit() && s.idx.directoryRoom() > maxLateBlocks*pageBlocks*blockBytes
+	return s.cfg.Stage != nil && q.Kind == wire.Write && q.Flags&wire.FlagDurable == 0 && q.Version > s.mu.top &&
+		s.mu.blocks+q.Count <= maxLateBlocks && s.idx.serving &&
+		s.live+maxLateBlocks <= s.dataLimit() && s.idx.directoryRoom() > maxLateBlocks*pageBlocks*blockBytes
 }
 
 // serveFirst is serveNew, but may leave the index to later.

@@ -43,7 +43,7 @@ var outboxes = sync.Pool{New: func() any { return new(outbox) }}
 
 // recycle returns an outbox that has been run to outboxes.
 func (o *outbox) recycle() {
-	*o = outbox{ops: emptied(o.ops), reads: emptied(o.reads), callers: o.callers, replies: o.replies}
+	o.ops, o.reads, o.calls, o.keepOpen = emptied(o.ops), emptied(o.reads), nil, false
 	outboxes.Put(o)
 }
 
@@ -103,6 +103,9 @@ var errHalted = status.Errorf(status.IO, "the store has stopped")
 
 // deliver sends the replies, batched by sink, each with the store's wire.Room flags.
 func (o *outbox) deliver(s *Store) {
+	if len(o.replies) == 0 {
+		return
+	}
 	room := uint16(s.lastRoom.Load())
 	for _, r := range o.replies {
 		r.Flags |= room

@@ -81,7 +81,8 @@ func (e *Engine) exclude(r *replica, why string) {
 // startChange commits the pending changes: exclusions first, then one addition. A joiner that
 // failed while its addition was unresolved is excluded like a member.
 func (e *Engine) startChange() {
-	if e.metaBusy() || e.state == Attaching {
+	due := e.member.marksDue || slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.join != nil || r.excluding })
+	if !due || e.metaBusy() || e.state == Attaching {
 		return
 	}
 	var out []*replica
