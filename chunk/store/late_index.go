@@ -1,5 +1,5 @@
 // This file takes the index out of the path of small writes' replies. A write is safe once its record is staged,
-// so Submit answers it first and then updates the index. Nobody can see the index in between, because whoever takes
+// so Submit answers it first and then updates the index. The incomplete index is never visible, because taking
 // the store's lock completes the updates.
 
 package store
