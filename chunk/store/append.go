@@ -82,11 +82,17 @@ func (s *Store) append(r *record, payload int) (staged, error) {
 		g.seg.tail += blocks
 		b.blocks += uint16(blocks)
 	}
-	at := g.buf[head+batchFixed+int(b.used) : head+blockBytes]
-	out.payload = r.encode(at)[:payload]
+	out.payload = s.addRecord(r, payload)
+	return out, nil
+}
+
+// addRecord adds r to the open batch, which must have room, and returns the buffer for its payload.
+func (s *Store) addRecord(r *record, payload int) []byte {
+	g, b := s.group, &s.batch
+	at := g.buf[g.heads[len(g.heads)-1]+batchFixed+int(b.used):]
 	b.used += uint16(recordFixed + payload)
 	b.records++
-	return out, nil
+	return r.encode(at)[:payload]
 }
 
 // grow extends the buffer by n bytes without clearing them. It stays aligned for direct I/O.
@@ -160,18 +166,14 @@ func (s *Store) beginBatch() {
 
 // addDurable logs pending durable versions in a new batch, using about a quarter of it at most.
 func (s *Store) addDurable() {
-	g, b := s.group, &s.batch
-	head := g.heads[len(g.heads)-1]
-	for len(s.unlogged) > 0 && int(b.used) < batchRoom/4 {
+	for len(s.unlogged) > 0 && int(s.batch.used) < batchRoom/4 {
 		v := s.unlogged[len(s.unlogged)-1]
 		s.unlogged = s.unlogged[:len(s.unlogged)-1]
 		if v.logged >= v.durable || s.vols[v.id] != v {
 			continue
 		}
 		r := v.record()
-		r.encode(g.buf[head+batchFixed+int(b.used) : head+blockBytes])
-		b.used += recordFixed
-		b.records++
+		s.addRecord(&r, 0)
 		v.logged = v.durable
 	}
 }
@@ -206,6 +208,7 @@ func (s *Store) openSegment() error {
 	s.free = s.free[1:]
 	if old := s.open; old != nil {
 		old.state, old.last = segClosed, s.lsn
+		s.compressor.closed(old)
 		if old.live == 0 && old.marks == 0 {
 			s.dead = append(s.dead, old)
 		}
@@ -353,9 +356,12 @@ func (s *Store) afterAppends(c *caller, rep *wire.Reply, out *outbox) {
 	}
 }
 
-// unwritten returns the group that holds block loc, or nil if the block is already written.
-func (s *Store) unwritten(loc uint64) *group {
+// unwritten returns the group that holds a data block, or nil if the block is already written.
+func (s *Store) unwritten(loc uint64, p place) *group {
 	g := s.segOf(loc)
+	if isCompressed(loc) {
+		loc = s.locate(g, uint32(p.offset()/blockBytes))
+	}
 	if uint32(loc-s.base(g)) < g.written {
 		return nil
 	}

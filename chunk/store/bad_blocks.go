@@ -162,7 +162,7 @@ func (s *Store) mayPointTo(k badKey, e entry) bool {
 	if now, _, known := s.idx.peek(c, k.b); known {
 		return now == e
 	}
-	return e.kind != kindData || e.loc >= logStart && e.loc < s.super.blocks() && s.counted(e.loc)
+	return e.kind != kindData || inLog(e.loc, 1, s.super.blocks()) && s.counted(e.loc)
 }
 
 // damaged handles a gateway's request for the bad blocks of its volume. Poison comes last, because it is

@@ -3,9 +3,12 @@ package store
 import (
 	"cmp"
 	"encoding/binary"
+	"maps"
 	"math"
 	"slices"
 	"time"
+
+	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // This file implements checkpoints of the index:
@@ -181,7 +184,8 @@ func (s *Store) endCheckpoint(out *outbox) {
 }
 
 // encodeManifest returns the number of pieces, and for each its offset, size and checksum u32. For each
-// segment with marks follow its number, its marks and their records.
+// segment with marks follow its number, its marks and their records. In format 7, two zeros and the counters of
+// compression follow.
 func (s *Store) encodeManifest() []byte {
 	b := binary.AppendUvarint(nil, uint64(len(s.journal.pieces)))
 	for _, at := range s.journal.pieces {
@@ -192,11 +196,54 @@ func (s *Store) encodeManifest() []byte {
 			b = binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(b, uint64(g.n)), g.marks), uint64(g.markRecords))
 		}
 	}
+	if s.super.format >= formatEras {
+		b = s.appendCompression(append(b, 0, 0))
+	}
 	return b
 }
 
-// decodeManifest sets the marks of the segments, and returns the pieces.
-func (s *Store) decodeManifest(b []byte) (pieces []checkedBlob, ok bool) {
+// appendCompression appends the number of excluded volumes and their IDs. For each segment that has savings or tried
+// blocks follow its number, its saved bytes and its untried blocks.
+func (s *Store) appendCompression(b []byte) []byte {
+	excluded := slices.DeleteFunc(slices.Sorted(maps.Keys(s.vols)), func(id ids.VolumeID) bool { return !s.vols[id].excluded })
+	b = binary.AppendUvarint(b, uint64(len(excluded)))
+	for _, id := range excluded {
+		b = binary.AppendUvarint(b, uint64(id))
+	}
+	for _, g := range s.segs {
+		if g.saved > 0 || g.untried < g.live {
+			b = binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(b, uint64(g.n)), uint64(g.saved)), uint64(g.untried))
+		}
+	}
+	return b
+}
+
+// decodeCompression sets these counters once the journal is loaded. b is empty in a manifest of format 6.
+func (s *Store) decodeCompression(b []byte) bool {
+	for _, g := range s.segs {
+		g.untried = g.live
+	}
+	d := decoder{b: b}
+	if !d.more() {
+		return true
+	}
+	for n := d.number(); n > 0 && !d.bad; n-- {
+		if v := s.vols[ids.VolumeID(d.number())]; v != nil {
+			v.excluded = true
+		}
+	}
+	for d.more() {
+		g, saved, untried := s.segs[d.upTo(uint64(len(s.segs)-1))], d.upTo(math.MaxUint32), d.upTo(math.MaxUint32)
+		if g.live > 0 { // otherwise it has been freed since
+			s.saved += saved - uint64(g.saved)
+			g.saved, g.untried = uint32(saved), uint32(untried)
+		}
+	}
+	return !d.bad
+}
+
+// decodeManifest sets the marks of the segments, and returns the pieces and the counters of compression.
+func (s *Store) decodeManifest(b []byte) (pieces []checkedBlob, counters []byte, ok bool) {
 	d := decoder{b: b}
 	for n := d.number(); n > 0 && !d.bad; n-- {
 		at := checkedBlob{blob{int64(d.upTo(math.MaxInt64)), uint32(d.upTo(math.MaxUint32))}, le.Uint32(d.bytes(sumBytes))}
@@ -205,7 +252,11 @@ func (s *Store) decodeManifest(b []byte) (pieces []checkedBlob, ok bool) {
 	}
 	for d.more() {
 		g := s.segs[d.upTo(uint64(len(s.segs)-1))]
-		g.marks, g.markRecords = d.number(), uint32(d.upTo(math.MaxUint32))
+		marks := d.number()
+		if marks == 0 {
+			break
+		}
+		g.marks, g.markRecords = marks, uint32(d.upTo(math.MaxUint32))
 	}
-	return pieces, !d.bad
+	return pieces, d.b, !d.bad
 }

@@ -37,7 +37,7 @@ func (c *recovery) chooseRoot() {
 // their records from the new ones. The others are left to Step, unless they could make the store look full.
 func (s *Store) forgetAtOnce() error {
 	var later []*chunk
-	crowded := s.live+s.overwriteReserve() > s.capacity/4*3
+	crowded := s.occupied()+s.overwriteReserve() > s.capacity/4*3
 	for _, c := range s.leaving {
 		if !crowded && !s.back[dropKey{c.v.id, c.id}] && s.chunkOf(c.v.id, c.id, c.layer) == nil {
 			later = append(later, c)

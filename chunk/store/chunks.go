@@ -34,6 +34,7 @@ type vol struct {
 	logged      ids.Version // highest durable version in the log, ≤ durable
 	intact      bool
 	tagged      bool        // some block has or had a tag; if false, tag lookups are skipped
+	excluded    bool        // the compressor has passed over its blocks, or would
 	high        ids.Version // ≥ every version ever held
 	live        uint64      // data blocks
 	chunks      map[chunkKey]*chunk
@@ -121,7 +122,13 @@ func (v *vol) forget(match func(*chunk) bool) []*chunk {
 	return gone
 }
 
-// holds reports whether data matches the block's checksum in the index.
-func (c *chunk) holds(b ids.Block, e *entry, tag wire.Tag, data []byte) bool {
-	return wire.SealedSum(c.v.id, c.id, c.layer, b, e.version, data, tag) == e.sum
+// describe returns the entry of a block as the protocol has it.
+func (c *chunk) describe(b ids.Block, e *entry, tag wire.Tag, p place) wire.Entry {
+	return wire.Entry{Chunk: c.id, Layer: c.layer, Block: b, Version: e.version, Sum: e.sum, Kind: wire.EntryKind(e.kind), Tag: tag, Size: p.units()}
+}
+
+// holds reports whether data, as it is stored, matches the block's entry in the index.
+func (c *chunk) holds(b ids.Block, e *entry, tag wire.Tag, p place, data []byte) bool {
+	described := c.describe(b, e, tag, p)
+	return described.Holds(c.v.id, data)
 }

@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
@@ -24,14 +23,8 @@ import (
 // completely is tried again later (backoff.go). After about half a minute, a window that fails is read
 // block by block. Only an unreadable block that is live then keeps the segment in use, until it is repaired.
 
-const (
-	// windowBlocks is large enough for the largest batch.
-	windowBlocks = 1 + maxRun + 25
-	// stretchBlocks is the least distance between two of a segment's starts.
-	stretchBlocks = 256
-	// maxPostponed limits the space beyond narrowBlocks that a store takes while it postpones compaction, in blocks.
-	maxPostponed = 2 << 30 / blockBytes
-)
+// maxPostponed limits the space beyond narrowBlocks that a store takes while it postpones compaction, in blocks.
+const maxPostponed = 2 << 30 / blockBytes
 
 var (
 	errNoRoom      = errors.New("no free space for compaction")
@@ -39,30 +32,24 @@ var (
 )
 
 type compaction struct {
-	s       *Store
-	victim  *segment
-	at      uint32 // next block of the victim to examine
+	walk
 	reading bool
 	once    bool       // the window's read is not confirmed
 	doubts  bool       // the next one must be
 	blocked bool       // no space to copy to or a failed read, until a segment is freed or the next tick
 	idle    bool       // compaction would free nothing; reset by any change
-	staged  uint64     // LSN of the last copy; the next window waits for it
 	list    []*segment // the next victims, best first, ≤ shortlist
 	deaths  uint64     // blocks that became dead since the list was built
 	barren  bool       // the last scan found nothing worth moving
 	tight   bool       // the last scan sought the emptiest segments, as few are free
 	wide    bool       // the store uses over 1.5 times the space of its live data
-	buf     []byte
-	budget  int    // blocks that may be read before the next tick, unless space is low
-	next    uint32 // blocks that the next window needs, for its first batch or to repeat the last one
+	budget  int        // blocks that may be read before the next tick, unless space is low
 	pacer   pacer
 
 	// These describe the window, and belong to its read while that is in flight.
-	first, gen uint64 // its first disk block, and the victim's gen
-	dead       [windowBlocks]bool
 	intact     [windowBlocks]bool
-	unreadable []uint64 // disk blocks of the window; buf has zeros in their place
+	unreadable []uint64          // disk blocks of the window; buf has zeros in their place
+	compressed []compressedBlock // that are about to be moved
 }
 
 // low reports whether free segments are running out. Every request then drives compaction, not only
@@ -90,7 +77,7 @@ func (c *compaction) postponed() bool {
 }
 
 // narrowBlocks returns the space up to which only segments that are mostly dead are worth compacting.
-func (s *Store) narrowBlocks() uint64 { return s.live + s.live/2 + 4*uint64(s.super.segBlocks) }
+func (s *Store) narrowBlocks() uint64 { return s.occupied()*3/2 + 4*uint64(s.super.segBlocks) }
 
 // step makes progress if it can. Unless space is low, it reads one large window's worth per tick.
 func (c *compaction) step(out *outbox, tick bool) error {
@@ -115,30 +102,25 @@ func (c *compaction) step(out *outbox, tick bool) error {
 			return nil
 		}
 		c.idle = false
-		c.at, c.staged, c.next = 0, 0, 0
+		c.begin(c.victim)
 		c.victim.pins.Add(1)
 	}
 	if s.written < c.staged {
 		return nil
 	}
-	var n uint32
-	if !c.paced() {
-		n, c.budget = c.placeWindow(windowBlocks), 0
+	var buf []byte
+	if skip := c.victim.marks == 0 && c.victim.saved == 0; !c.paced() { // those could be in any batch
+		buf, c.budget = c.placeWindow(windowBlocks, skip), 0
 	} else if c.pacer.ready(s) {
 		c.pacer.begin(s)
-		n = c.placeWindow(smallWindow)
-		c.budget -= int(n)
+		buf = c.placeWindow(smallWindow, skip)
+		c.budget -= len(buf) / blockBytes
 	} else {
 		return nil
 	}
-	if c.buf == nil {
-		c.buf = disk.Aligned(int(min(windowBlocks, s.super.segBlocks)) * blockBytes)
-	}
 	c.reading = true
-	buf := c.buf[:n*blockBytes]
 	c.once, c.doubts = !c.doubts, false
-	c.first, c.gen = s.locate(c.victim, c.at), c.victim.gen
-	off, lasting := offset(c.first), c.victim.retry.pause >= lastPause
+	off, lasting := offset(c.first()), c.victim.retry.pause >= lastPause
 	out.ops = append(out.ops, readOp(s.disk, buf, off, !c.once, func(err error) {
 		if err != nil && lasting {
 			c.readAround(buf, off, err)
@@ -147,40 +129,6 @@ func (c *compaction) step(out *outbox, tick bool) error {
 		c.windowRead(buf, nil, err)
 	}))
 	return nil
-}
-
-// placeWindow returns the length of the next window, which exceeds most only if its first batch does. It leaves
-// out the stretches at both ends that hold nothing live. Marks could be in any batch.
-func (c *compaction) placeWindow(most uint32) uint32 {
-	g := c.victim
-	starts := g.starts
-	if g.marks > 0 {
-		starts = nil
-	}
-	first := c.at
-	for first < g.tail && !g.counts(first) {
-		first++
-	}
-	if i, _ := slices.BinarySearch(starts, uint16(first)); i > 0 && uint32(starts[i-1]) > c.at {
-		c.at, c.next = uint32(starts[i-1]), 0
-	}
-	n, end := min(max(most, c.next), windowBlocks, g.tail-c.at), uint32(0)
-	for i := range n {
-		if c.dead[i] = !g.counts(c.at + i); !c.dead[i] {
-			end = c.at + i + 1
-		}
-	}
-	if i, _ := slices.BinarySearch(starts, uint16(end)); end > 0 && i < len(starts) {
-		n = min(n, uint32(starts[i])-c.at)
-	}
-	return n
-}
-
-// noteBatch is called when a batch begins at the tail.
-func (g *segment) noteBatch() {
-	if n := len(g.starts); n == 0 || g.tail >= uint32(g.starts[n-1])+stretchBlocks {
-		g.starts = append(g.starts, uint16(g.tail))
-	}
 }
 
 // readAround reads a window without its bad sectors. It gives up if the whole disk or window fails.
@@ -208,7 +156,7 @@ func (c *compaction) end() {
 // weight estimates the cost of moving a segment's live content, in blocks. It is approximate,
 // because a partly overwritten tombstone takes several records.
 func (g *segment) weight() uint32 {
-	return g.live + g.live/60 + uint32(min(g.marks, 8*uint64(g.markRecords))/64) + 2
+	return g.occupied() + g.occupied()/60 + uint32(min(g.marks, 8*uint64(g.markRecords))/64) + 2
 }
 
 // shortlist is the number of victims that one scan of all segments selects.
@@ -322,31 +270,33 @@ func (c *compaction) windowRead(buf []byte, unreadable []uint64, err error) {
 // hold for most of a millisecond.
 func (c *compaction) verify(buf []byte) {
 	clear(c.intact[:])
-	for pos := uint32(0); pos < uint32(len(buf)/blockBytes); pos++ {
-		b := buf[pos*blockBytes:]
-		h, ok := parseBatch(b)
-		if !ok || h.gen != c.gen || h.at != c.first+uint64(pos) || int(h.blocks) >= len(b)/blockBytes {
-			continue
+	batch := uint64(0)
+	_, _ = c.eachRecord(buf, func(r *logged) error { // copy reports a batch that does not decode
+		if r.compressed() && r.batch != batch {
+			batch, *c.verdict(r, 0) = r.batch, true
 		}
-		_ = eachRecord(b, &h, func(r *record, data uint32) error { // copy reports a batch that does not decode
-			for i := uint32(0); r.kind == kindData && i < r.count; i++ {
-				at := pos + 1 + data + i
-				c.intact[at] = !c.dead[at] && r.holds(i, buf[at*blockBytes:][:blockBytes])
+		for i := uint32(0); r.kind == kindData && i < r.count; i++ {
+			if verdict := c.verdict(r, i); r.compressed() {
+				*verdict = *verdict && r.intact(i)
+			} else {
+				*verdict = !c.dead[r.loc+uint64(i)-c.first()] && r.intact(i)
 			}
-			return nil
-		})
-		pos += uint32(h.blocks)
-	}
+		}
+		return nil
+	})
 }
 
-// verified reports whether verify has found a disk block of the window intact.
-func (c *compaction) verified(loc uint64) bool {
-	return loc-c.first < windowBlocks && c.intact[loc-c.first]
+// verdict returns the element of intact for a record's block i. Compressed blocks share that of their batch.
+func (c *compaction) verdict(r *logged, i uint32) *bool {
+	if r.compressed() {
+		return &c.intact[r.batch-c.first()]
+	}
+	return &c.intact[r.loc+uint64(i)-c.first()]
 }
 
 // want names the index pages of a window's marks. Its data needs none (live_blocks.go).
 func (c *compaction) want(buf []byte) {
-	_, _ = c.eachRecord(buf, func(r *record, _ uint64, _ uint32, _ []byte) error { // copy reports a batch that does not decode
+	_, _ = c.eachRecord(buf, func(r *logged) error { // copy reports a batch that does not decode
 		if r.kind <= kindPoison && r.kind != kindData {
 			c.s.idx.want(c.s.chunkOf(ids.VolumeID(r.volume), ids.ChunkID(r.chunk), ids.LayerID(r.layer)), ids.Block(r.block), r.count)
 		}
@@ -377,39 +327,14 @@ func (c *compaction) finishWindow(buf []byte, readErr error) error {
 	return nil
 }
 
-// eachRecord calls f, with the arguments of copyRecord, for the records of a window's batches. It returns
-// the number of blocks that it has covered. If the last batch is incomplete, it starts the next window.
-func (c *compaction) eachRecord(buf []byte, f func(r *record, at uint64, data uint32, blocks []byte) error) (uint32, error) {
-	s, g := c.s, c.victim
-	pos := uint32(0)
-	blocks := uint32(len(buf) / blockBytes)
-	c.next = 0
-	for pos < blocks {
-		b := buf[pos*blockBytes:]
-		h, ok := parseBatch(b)
-		if !ok || h.gen != g.gen || h.at != s.locate(g, c.at+pos) {
-			pos++ // damaged batch: its blocks stay where they are
-			continue
-		}
-		if pos+1+uint32(h.blocks) > blocks && c.at+blocks < g.tail && (pos > 0 || blocks < windowBlocks) {
-			c.next = 1 + uint32(h.blocks)
-			break
-		}
-		err := eachRecord(b, &h, func(r *record, data uint32) error {
-			return f(r, h.at, data, b[blockBytes:])
-		})
-		if err != nil {
-			return 0, err
-		}
-		pos += 1 + uint32(h.blocks)
-	}
-	return pos, nil
-}
-
 // copy appends the live blocks of a window.
 func (c *compaction) copy(buf []byte) error {
 	s, g := c.s, c.victim
+	c.compressed = emptied(c.compressed)
 	pos, err := c.eachRecord(buf, c.copyRecord)
+	if err == nil {
+		err = c.moveCompressed()
+	}
 	if err != nil {
 		return err
 	}
@@ -424,9 +349,8 @@ func (c *compaction) copy(buf []byte) error {
 	return nil
 }
 
-// copyRecord appends the parts of a record that the index still points to. at is the location of
-// its batch, and data the index of its first block in blocks.
-func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte) error {
+// copyRecord appends the parts of a record that the index still points to.
+func (c *compaction) copyRecord(r *logged) error {
 	s := c.s
 	if r.kind > kindPoison {
 		return nil
@@ -437,16 +361,10 @@ func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte
 	}
 	live := func(i uint32) (bool, error) {
 		if r.kind == kindData {
-			return s.isLive(ch, ids.Block(r.block+i), at+uint64(1+data+i)), nil
+			return s.isLive(ch, ids.Block(r.block+i), r.loc+uint64(i), r.place(i)), nil
 		}
 		e, err := s.idx.get(ch, ids.Block(r.block+i))
-		return e.loc == at && e.kind == r.kind && uint64(e.version) == r.version, err
-	}
-	part := func(i, n uint32) []byte {
-		if r.kind != kindData {
-			return nil
-		}
-		return blocks[(data+i)*blockBytes : (data+i+n)*blockBytes]
+		return e.loc == r.loc && e.kind == r.kind && uint64(e.version) == r.version, err
 	}
 	for i := uint32(0); i < r.count; {
 		n := uint32(0)
@@ -455,11 +373,11 @@ func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte
 			if err != nil {
 				return err
 			}
-			if ok && r.kind == kindData && !c.verified(at+uint64(1+data+i+n)) && !r.holds(i+n, part(i+n, 1)) {
+			if ok && r.kind == kindData && !*c.verdict(r, i+n) && !r.intact(i+n) {
 				if n > 0 {
 					break
 				}
-				if err := c.copyBad(ch, r, i, at+uint64(1+data+i), part(i, 1)); err != nil {
+				if err := c.copyBad(ch, r, i); err != nil {
 					return err
 				}
 				break
@@ -469,7 +387,7 @@ func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte
 			}
 		}
 		if n > 0 {
-			if err := c.move(ch, r, i, n, 0, at+uint64(1+data+i), part(i, n)); err != nil {
+			if err := c.move(ch, r, i, n, 0); err != nil {
 				return err
 			}
 		}
@@ -478,24 +396,30 @@ func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte
 	return nil
 }
 
-// copyBad handles live block i of a record, at loc, whose data does not match its checksum.
-func (c *compaction) copyBad(ch *chunk, r *record, i uint32, loc uint64, data []byte) error {
-	switch {
-	case slices.Contains(c.unreadable, loc): // it may be intact, so it stays
+// copyBad handles live block i of a record, whose data does not match its checksum.
+func (c *compaction) copyBad(ch *chunk, r *logged, i uint32) error {
+	switch loc := r.loc + uint64(i); {
+	case c.s.touches(loc, r.place(i), c.unreadable): // it may be intact, so it stays
 		c.s.bad.add(badKey{ch.v.id, ch.id, ch.layer, ids.Block(r.block + i)}, entry{version: ids.Version(r.version), loc: loc, sum: r.sum(i), kind: kindData})
 		return nil
 	case c.once:
 		return errUnconfirmed
 	}
-	return c.move(ch, r, i, 1, flagBad, loc, data)
+	return c.move(ch, r, i, 1, flagBad)
 }
 
-// move appends a copy of n blocks of a record, starting at block i, whose data is at loc.
-func (c *compaction) move(ch *chunk, r *record, i, n uint32, flags uint8, loc uint64, data []byte) error {
-	w := run{kind: r.kind, flags: flags, block: ids.Block(r.block + i), n: n, version: ids.Version(r.version), data: data}
+// move appends a copy of n blocks of a record, starting at block i. Compressed ones wait for the end of the window.
+func (c *compaction) move(ch *chunk, r *logged, i, n uint32, flags uint8) error {
+	if r.compressed() {
+		for j := i; j < i+n; j++ {
+			c.compressed = append(c.compressed, compressedBlock{ch, ids.Block(r.block + j), r.sum(j), ids.Version(r.version), r.part(j, 1), flags, r.loc + uint64(j)})
+		}
+		return nil
+	}
+	w := run{kind: r.kind, flags: flags, block: ids.Block(r.block + i), n: n, version: ids.Version(r.version)}
 	need := uint32(0) // a mark takes one record, whatever its length
 	if r.kind == kindData {
-		need, w.from = n, loc
+		need, w.from, w.data = n, r.loc+uint64(i), r.part(i, n)
 		for j := i; j < i+n; j++ {
 			if w.sums = append(w.sums, r.sum(j)); r.tagged() {
 				w.tags = append(w.tags, r.tag(j))
@@ -507,4 +431,14 @@ func (c *compaction) move(ch *chunk, r *record, i, n uint32, flags uint8, loc ui
 	}
 	c.s.copied += uint64(need)
 	return c.s.appendRun(ch, w)
+}
+
+// moveCompressed appends the window's compressed blocks.
+func (c *compaction) moveCompressed() error {
+	need := logBlocks(c.compressed)
+	if need > 0 && !c.s.roomFor(need, reserveCopies) {
+		return errNoRoom
+	}
+	c.s.copied += uint64(need)
+	return c.s.appendCompressed(c.compressed)
 }

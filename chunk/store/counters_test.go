@@ -34,7 +34,7 @@ func figures(s *Store) (why string) {
 
 func wrongCounts(s *Store) string {
 	live, marks := make([]uint32, len(s.segs)), make([]uint64, len(s.segs))
-	total := uint64(0)
+	total, saved, allSaved := uint64(0), make([]uint32, len(s.segs)), uint64(0)
 	for _, v := range s.vols {
 		mine := uint64(0)
 		for _, c := range v.order {
@@ -58,6 +58,7 @@ func wrongCounts(s *Store) string {
 						return fmt.Sprintf("the live block at %d has no bit", e.loc)
 					default:
 						live[s.segOf(e.loc).n]++
+						saved[s.segOf(e.loc).n] += p.place(j).saves()
 						data++
 					}
 				}
@@ -79,6 +80,12 @@ func wrongCounts(s *Store) string {
 		if g.live != live[i] || g.marks != marks[i] || uint64(live[i])+marks[i] > 0 && g.state != segOpen && g.state != segClosed {
 			return fmt.Sprintf("segment %d in state %d has %d live blocks and %d marks, not %d and %d", i, g.state, live[i], marks[i], g.live, g.marks)
 		}
+		if allSaved += uint64(saved[i]); g.saved != saved[i] {
+			return fmt.Sprintf("segment %d saves %d bytes, not %d", i, saved[i], g.saved)
+		}
+	}
+	if allSaved != s.saved || s.occupied() > s.live {
+		return fmt.Sprintf("the store saves %d bytes, not %d, or occupies more than it stores", allSaved, s.saved)
 	}
 	if total != s.live {
 		return fmt.Sprintf("%d live blocks, not %d", total, s.live)

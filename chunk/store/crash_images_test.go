@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -65,6 +66,7 @@ type camera struct {
 	loaded       *atomic.Int64 // opens that started from a checkpoint
 	busy         bool          // an image is being checked
 	encrypts     bool
+	compresses   bool
 }
 
 // hooked is a disk that calls a hook before each operation and tracks unsynced writes.
@@ -151,6 +153,9 @@ func (c *camera) chunk(ch ids.ChunkID) ids.ChunkID {
 
 func newCamera(t testing.TB, name string, seed uint64, shots, loaded *atomic.Int64) *camera {
 	c := &camera{t: t, name: name, seed: seed, rng: rand.New(rand.NewPCG(seed, 77)), in: newInbox(), epoch: 1, second: 2, shots: shots, loaded: loaded, encrypts: seed%3 == 1}
+	if c.compresses = seed/24%2 == 1; c.compresses {
+		c.val = noisy
+	}
 	for i := range c.regs {
 		c.regs[i].since = []state{{}}
 	}
@@ -160,6 +165,9 @@ func newCamera(t testing.TB, name string, seed uint64, shots, loaded *atomic.Int
 	s, err := Open(c.cfg)
 	if err != nil {
 		t.Fatal(err)
+	}
+	if c.compresses { // the images begin with the upgrade of the format
+		s.ExcludeOldReleases()
 	}
 	c.s = s
 	return c
@@ -294,6 +302,9 @@ func (c *camera) drop(ch ids.ChunkID) {
 func (c *camera) step() {
 	c.now += 2 * time.Second
 	c.s.Step(c.now)
+	if c.compresses {
+		hurryCompressor(c.s)
+	}
 	c.s.Step(c.now + time.Millisecond)
 }
 
@@ -468,6 +479,9 @@ func (c *camera) open(d *disk.Mem, boot, what string) *Store {
 	if len(s.roots) == 0 && checkpointed {
 		c.fail("%s: recovery takes a crash for damage of the index", what)
 	}
+	if s.saved > 0 {
+		compressedImages.Add(1)
+	}
 	if len(s.roots) > 0 {
 		c.loaded.Add(1)
 	}
@@ -476,6 +490,9 @@ func (c *camera) open(d *disk.Mem, boot, what string) *Store {
 	}
 	return s
 }
+
+// compressedImages counts the openings that have found compressed blocks.
+var compressedImages atomic.Int64
 
 // hasRoot reports whether the log on a disk names a checkpoint.
 func hasRoot(d disk.Disk) bool {
@@ -531,6 +548,9 @@ func (c *camera) read(s *Store, kill bool, what string) (got content) {
 
 // isBlockOf is bytes.Equal(data, blockOf(v)) without allocating.
 func isBlockOf(data []byte, v uint64) bool {
+	if v&noisy != 0 {
+		return bytes.Equal(data, blockOf(v))
+	}
 	rng := rand.New(rand.NewPCG(v, 9))
 	for i := 0; i < blockBytes; i += 512 {
 		if le.Uint64(data[i:]) != v || le.Uint64(data[i+8:]) != rng.Uint64() || !empty(data[i+16:i+512]) {
@@ -637,9 +657,9 @@ func TestCrashImages(t *testing.T) {
 			})
 		}
 	})
-	t.Logf("%d images of %d workloads, %d openings from a checkpoint", shots.Load(), len(names), loaded.Load())
-	if shots.Load() < least || loaded.Load() < shots.Load()/10 {
-		t.Fatalf("that are less than %d, or hardly any from a checkpoint", least)
+	t.Logf("%d images of %d workloads, %d openings from a checkpoint, %d with compressed blocks", shots.Load(), len(names), loaded.Load(), compressedImages.Load())
+	if shots.Load() < least || loaded.Load() < shots.Load()/10 || compressedImages.Load() < shots.Load()/20 {
+		t.Fatalf("that are less than %d, or hardly any from a checkpoint or with compressed blocks", least)
 	}
 }
 

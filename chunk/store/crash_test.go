@@ -28,8 +28,7 @@ func (p *player) cutRun(n int) []model {
 			since = []model{after}
 		}
 		if p.rng.IntN(4) == 0 {
-			p.now += 600e6
-			p.s.Step(p.now)
+			p.step(600e6)
 		}
 	}
 	return since
@@ -69,6 +68,9 @@ func (p *player) reopen(d *disk.Mem, boot, what string) {
 	if n := s.Usage().Note; n != "" {
 		p.t.Fatalf("seed %d, %s: recovery takes a crash for damage: %s", p.seed, what, n)
 	}
+	if why := figures(s); why != "" {
+		p.t.Fatalf("seed %d, %s: %s", p.seed, what, why)
+	}
 	p.s = s
 }
 
@@ -80,10 +82,10 @@ func TestCrashAtEveryDiskOperation(t *testing.T) {
 	if testing.Short() {
 		seeds, step = 2, 5
 	}
-	for seed := range seeds {
+	for _, seed := range bothSeeds(seeds) {
 		ops := 0
 		for cut := 1; ; cut++ {
-			cut += (step - 1) + int(seed/2)*3 // later seeds sample the operations
+			cut += (step - 1) + int(seed%compressingSeed/2)*3 // later seeds sample the operations
 			d := formatMem(t)
 			s := open(t, d, testBoot)
 			p := newPlayer(t, seed, s)

@@ -201,6 +201,7 @@ func FuzzBatch(f *testing.F) {
 	}
 	f.Add(b)
 	f.Add(taggedBatch())
+	f.Add(compressedBatch(f))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		b := make([]byte, blockBytes)
 		copy(b, in)
@@ -208,6 +209,10 @@ func FuzzBatch(f *testing.F) {
 		le.PutUint32(b[60:], batchSum(b)) // make the checksum valid
 		h, ok := parseBatch(b)
 		if !ok {
+			return
+		}
+		if h.start > 0 {
+			wantBlocksWithinBatch(t, b, &h)
 			return
 		}
 		blocks := uint32(0)

@@ -76,9 +76,13 @@ func (t *defragmenter) noteRead(v *vol, r *read) {
 	if len(r.ents) < defragRun || r.flags&(wire.FlagRaw|wire.FlagFrozen) != 0 {
 		return
 	}
+	var last lastLocations
 	breaks, layer := 0, r.layer
-	for i := 1; i < len(r.ents); i++ {
-		if a, b := &r.ents[i-1], &r.ents[i]; a.kind == kindData && b.kind == kindData && b.loc != a.loc+1 && r.layerOf(i-1) == r.layerOf(i) {
+	for i := range r.ents {
+		if i > 0 && (r.ents[i-1].kind != kindData || r.layerOf(i-1) != r.layerOf(i)) {
+			last = lastLocations{}
+		}
+		if r.ents[i].kind == kindData && last.breaks(r.ents[i].loc) {
 			breaks, layer = breaks+1, r.layerOf(i)
 		}
 	}
@@ -89,6 +93,17 @@ func (t *defragmenter) noteRead(v *vol, r *read) {
 		c.ragged = true
 		t.list = append(t.list, c)
 	}
+}
+
+// lastLocations holds the last uncompressed and the last compressed block of a range. A move keeps each form in order,
+// but cannot join them.
+type lastLocations [2]uint64
+
+// breaks takes the next block, and reports whether it does not follow the last one of its form.
+func (l *lastLocations) breaks(loc uint64) bool {
+	last := l[loc/compressedBit]
+	l[loc/compressedBit] = loc
+	return last != 0 && loc != last+1
 }
 
 // window returns the number of blocks to move at once.
@@ -183,14 +198,19 @@ func (t *defragmenter) seek(s *Store, out *outbox) error {
 		if err := s.idx.entries(t.c, t.first, t.ents); err != nil {
 			return err
 		}
-		if t.worth(s) {
-			var err error
+		var err error
+		if t.places, err = s.idx.placesOf(t.ents, func(i int) (*chunk, ids.Block) { return t.c, t.first + ids.Block(i) }); err != nil {
+			return err
+		}
+		if t.worth() && !t.unwritten(s) {
 			if t.tags, err = s.idx.tags(t.c, t.first, len(t.ents)); err != nil {
 				return err
 			}
 			if s.cfg.Clock != nil && t.idle < quietTicks {
 				t.pacer.begin(s)
-				t.pacer.brisk = t.light && !s.guestsCommit()
+				if t.pacer.factor = restFactor; t.light && !s.guestsCommit() {
+					t.pacer.factor = 1
+				}
 			}
 			t.read(s, out, func() { t.windowRead(s) })
 		}
@@ -208,22 +228,19 @@ func (t *defragmenter) want(s *Store, first ids.Block, n uint32) {
 // isHeld reports whether the store still holds c. A dropped volume lists no chunks.
 func (c *chunk) isHeld() bool { return c.v.chunks[chunkKey{c.id, c.layer}] == c }
 
-// worth reports whether the window's data is stored in short runs and is all on disk.
-func (t *defragmenter) worth(s *Store) bool {
-	blocks, runs, last := 0, 0, uint64(0)
+// worth reports whether the window's data is stored in short runs.
+func (t *defragmenter) worth() bool {
+	var last lastLocations
+	blocks, breaks := 0, 0
 	for _, e := range t.ents {
 		if e.kind != kindData {
 			continue
 		}
-		if s.unwritten(e.loc) != nil {
-			return false
+		if blocks++; last.breaks(e.loc) {
+			breaks++
 		}
-		if blocks++; e.loc != last+1 {
-			runs++
-		}
-		last = e.loc
 	}
-	return blocks*4 >= len(t.ents) && (runs-1)*defragRun > blocks
+	return blocks*4 >= len(t.ents) && breaks*defragRun > blocks
 }
 
 // windowRead copies the window after it has been read. A window with an unreadable or corrupt block
@@ -258,7 +275,7 @@ func (t *defragmenter) windowRead(s *Store) {
 // verify returns the index of the window's first block that does not match its checksum, or -1.
 func (t *defragmenter) verify() int {
 	for i, e := range t.ents {
-		if e.kind == kindData && !t.c.holds(t.first+ids.Block(i), &e, t.tags.at(i), t.buf[i*blockBytes:(i+1)*blockBytes]) {
+		if e.kind == kindData && !t.c.holds(t.first+ids.Block(i), &e, t.tags.at(i), t.places.at(i), t.block(i)) {
 			return i
 		}
 	}
@@ -272,10 +289,14 @@ func (t *defragmenter) copy(s *Store) error {
 		return err
 	}
 	same := func(i int) bool { return now[i].kind == kindData && now[i] == t.ents[i] }
+	var compressed []compressedBlock
 	for i := 0; i < len(now); {
+		if same(i) && isCompressed(now[i].loc) {
+			compressed = append(compressed, compressedBlock{c: t.c, block: t.first + ids.Block(i), sum: now[i].sum, version: now[i].version, data: t.block(i)})
+		}
 		n := 0
 		var sums []uint32
-		for i+n < len(now) && same(i+n) && now[i+n].version == now[i].version {
+		for i+n < len(now) && same(i+n) && !isCompressed(now[i+n].loc) && now[i+n].version == now[i].version {
 			sums = append(sums, now[i+n].sum)
 			n++
 		}
@@ -284,10 +305,18 @@ func (t *defragmenter) copy(s *Store) error {
 				sums: sums, tags: t.tags.part(i, i+n), data: t.buf[i*blockBytes : (i+n)*blockBytes]}); err != nil {
 				return err
 			}
-			s.copied, t.moved = s.copied+uint64(n), t.moved+uint64(n)
-			t.credit, t.fruitless = t.credit-int64(n), 0
+			t.copied(s, n, uint32(n))
 		}
 		i += max(n, 1)
 	}
-	return nil
+	if len(compressed) > 0 {
+		t.copied(s, len(compressed), logBlocks(compressed))
+	}
+	return s.appendCompressed(compressed)
+}
+
+// copied counts n blocks that take so many of the log.
+func (t *defragmenter) copied(s *Store, n int, logged uint32) {
+	s.copied, t.moved = s.copied+uint64(logged), t.moved+uint64(n)
+	t.credit, t.fruitless = t.credit-int64(n), 0
 }

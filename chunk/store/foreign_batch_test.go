@@ -63,10 +63,10 @@ func TestImpossibleBatchIsRejected(t *testing.T) {
 func TestCompactionIgnoresForeignBatch(t *testing.T) {
 	s, h, own := oneBatch(t)
 	for name, b := range map[string][]byte{"own": own, "earlier": withField(own, genField, -1), "misplaced": withField(own, atField, 1)} {
-		c := &compaction{s: s, victim: s.open, gen: h.gen, first: h.at, at: uint32(h.at - s.base(s.open))}
+		c := &compaction{s: s, victim: s.open, at: uint32(h.at - s.base(s.open))}
 		c.verify(b)
 		copied := false
-		_, err := c.eachRecord(b, func(*record, uint64, uint32, []byte) error { copied = true; return nil })
+		_, err := c.eachRecord(b, func(*logged) error { copied = true; return nil })
 		if want := name == "own"; err != nil || c.intact[1] != want || copied != want {
 			t.Errorf("%s batch: verified: %v, copied: %v, %v", name, c.intact[1], copied, err)
 		}

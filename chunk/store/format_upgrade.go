@@ -1,8 +1,11 @@
 package store
 
 import (
+	"slices"
+
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // This file raises a store from format 6 to 7 while it serves:
@@ -19,6 +22,16 @@ import (
 // ExcludeOldReleases lets the store take format 7. System disks that return to a snapshot from before an upgrade
 // bring back the old program too, which must then not open the store.
 func (s *Store) ExcludeOldReleases() { s.hasEras.Store(true) }
+
+// formatAdmits reports whether the store's format allows the blocks of an Install. If not, it soon will: another
+// store has compressed them, so the cluster has excluded old releases.
+func (s *Store) formatAdmits(q *wire.Request) bool {
+	if s.super.format >= formatEras || !slices.ContainsFunc(q.Entries, func(e wire.Entry) bool { return e.Size > 0 }) {
+		return true
+	}
+	s.ExcludeOldReleases()
+	return false
+}
 
 // raiseFormat starts the upgrade if it has been requested.
 func (s *Store) raiseFormat(out *outbox) {

@@ -15,15 +15,14 @@ import (
 // starved. It then rejects data as if it were full, but accepts tombstones and drops, and reuses
 // the segments that they free without deallocating them.
 
-// stock returns the number of free segments to keep allocated. It covers the reserves, the largest
-// request and a few to open meanwhile. It is also at least a sixth of the segments in use, so that
-// existing data can be overwritten when the disk cannot allocate more.
-func (s *Store) stock() int {
+// stock returns the number of free segments to keep allocated.
+func (s *Store) stock() int { return max(s.neededStock(), s.savedStock()) }
+
+// neededStock covers the reserves, the largest request and a few segments to open meanwhile. It is also at least a
+// sixth of the segments in use, so that existing data can be overwritten when the disk cannot allocate more.
+func (s *Store) neededStock() int {
 	return max(s.least(), (len(s.segs)-len(s.free)-len(s.unallocated))/6)
 }
-
-// understocked reports whether the disk cannot allocate the stock.
-func (s *Store) understocked() bool { return s.starved && len(s.free) < s.stock() }
 
 func (s *Store) least() int {
 	usable := s.super.segBlocks - s.headBlocks() - 1
@@ -34,20 +33,6 @@ func (s *Store) least() int {
 // twentieth, or on a small store the amount that a writer may have in flight.
 func (s *Store) overwriteReserve() uint64 {
 	return max(s.capacity/20, min(64<<20/blockBytes, s.capacity/4))
-}
-
-// room returns which kinds of writes the store can accept; see wire.Room. The caller must hold
-// s.mu.
-func (s *Store) room() wire.Room {
-	switch limit := s.dataLimit(); {
-	case s.starved && !s.roomFor(1, reserveWrites) && !s.spaceMayFree():
-		return wire.RoomNoWrites
-	case s.live >= limit, s.idx.directoryRoom() == 0, s.understocked():
-		return wire.RoomInPlace
-	case s.live >= limit-s.overwriteReserve():
-		return wire.RoomShadow
-	}
-	return wire.RoomNew
 }
 
 // freeSegments counts the segments that are available, whether or not they are allocated yet.

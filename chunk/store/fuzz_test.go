@@ -52,7 +52,7 @@ const editBytes = 5
 
 // images returns the stores to edit.
 func images(t testing.TB) (out []*disk.Mem) {
-	for seed := range uint64(3) {
+	for _, seed := range []uint64{0, 1, 2, 3 | compressingSeed} {
 		d := formatMem(t)
 		s := open(t, d, testBoot)
 		p := newPlayer(t, seed, s)
@@ -61,7 +61,7 @@ func images(t testing.TB) (out []*disk.Mem) {
 			ask(s, q)
 			p.m = after
 			if i%5 == 4 {
-				s.Step(time.Duration(i) * time.Second)
+				p.step(5 * time.Second)
 			}
 		}
 		if seed == 1 { // a chunk that was dropped, layers, and a checkpoint's root
@@ -93,7 +93,7 @@ func FuzzOpen(f *testing.F) {
 	all := images(f)
 	f.Add(uint8(0), true, []byte{})
 	for field := range byte(64) {
-		f.Add(uint8(field%3), true, []byte{16, 0, field, 0, 77})
+		f.Add(uint8(field%4), true, []byte{16, 0, field, 0, 77})
 	}
 	f.Fuzz(func(t *testing.T, image uint8, sums bool, edits []byte) {
 		d := all[int(image)%len(all)].Crash(1, 100)

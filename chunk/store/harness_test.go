@@ -129,7 +129,36 @@ func blockOf(v uint64) []byte {
 		le.PutUint64(b[i:], v)
 		le.PutUint64(b[i+8:], rng.Uint64())
 	}
+	if v&noisy != 0 {
+		for i := range min(rng.IntN(blockBytes/6), blockBytes/8) {
+			le.PutUint64(b[8*i:], rng.Uint64())
+		}
+	}
 	return b
+}
+
+// noisy marks the values whose blocks compress well, badly or, in a third of the cases, not at all.
+const noisy = 1 << 41
+
+// compressingSeed marks the seeds whose stores compress.
+const compressingSeed = 1 << 50
+
+// bothSeeds returns n seeds, and half as many that compress.
+func bothSeeds(n uint64) (seeds []uint64) {
+	for seed := range n {
+		if seeds = append(seeds, seed); seed < (n+1)/2 {
+			seeds = append(seeds, seed|compressingSeed)
+		}
+	}
+	return seeds
+}
+
+// hurryCompressor makes the next Step compress all closed segments, unless they have very little to try.
+func hurryCompressor(s *Store) {
+	s.ExcludeOldReleases()
+	s.Compress(map[ids.VolumeID]bool{1: true})
+	s.SetRoomBelow(0)
+	s.compressor.bursts = true
 }
 
 // encrypted marks the values whose blocks have a tag.

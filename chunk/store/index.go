@@ -76,7 +76,7 @@ func (x *index) addStub(r *region, n uint32) *page {
 func (x *index) restore(p, from *page) {
 	r := p.r
 	x.held -= p.size()
-	p.stub, p.slots, p.extents, p.tags, p.one = false, from.slots, from.extents, from.tags, from.one
+	p.stub, p.slots, p.extents, p.tags, p.places, p.one = false, from.slots, from.extents, from.tags, from.places, from.one
 	if !p.uniform() {
 		if x.misses++; !x.serving || r.c.leaving {
 			x.s.clearDangling(p)
@@ -85,7 +85,7 @@ func (x *index) restore(p, from *page) {
 	for k, hi := r.deltasOf(p.n, 0, pageBlocks); k < hi && r.unsettled > 0; k++ {
 		if d := &r.deltas[k]; d.unsettled {
 			if old := p.at(uint32(d.block) % pageBlocks); old.kind == kindData && old.loc != d.entry().loc && x.s.sameUse(old.loc, r.asOf) {
-				x.s.uncount(old)
+				x.s.uncount(old, p.place(uint32(d.block)%pageBlocks))
 			}
 			x.settle(r, k)
 		}

@@ -14,6 +14,7 @@ import (
 // on the disk, and marks have the same location. Numbers without a width are unsigned varints.
 //
 //	flags u8 | [skipped blocks] | [blocks - 1, u8] | version | location | data: checksums u32 | [tags, 16 bytes each]
+//	| compressed data: places u32
 //
 // The two low bits of the flags are the kind. A list of changes ascends, and each starts where the previous
 // one ends, after the skipped blocks. A stored page is such a list without the blocks that were never
@@ -31,7 +32,7 @@ const maxRegionBytes = regionBlocks*(1+2+binary.MaxVarintLen64+6+sumBytes+tagByt
 
 // appendChange encodes w after some skipped blocks.
 func appendChange(b []byte, w *pageChange, skipped uint32, unsettled bool) []byte {
-	return append(append(appendChangeHead(b, w.entry, w.n, skipped, w.tags != nil, unsettled), w.sums...), w.tags...)
+	return append(append(append(appendChangeHead(b, w.entry, w.n, skipped, w.tags != nil, unsettled), w.sums...), w.tags...), w.places...)
 }
 
 func appendChangeHead(b []byte, e entry, n, skipped uint32, tagged, unsettled bool) []byte {
@@ -57,6 +58,7 @@ type item struct {
 	entry
 	block     uint32
 	tag       wire.Tag
+	place     place
 	unsettled bool
 }
 
@@ -80,6 +82,9 @@ func appendItems(b []byte, items []item, next uint32) []byte {
 		}
 		for i := 0; i < n && tagged; i++ {
 			b = append(b, items[i].tag[:]...)
+		}
+		for i := 0; i < n && isCompressed(first.loc); i++ {
+			b = le.AppendUint32(b, uint32(items[i].place))
 		}
 		next, items = first.block+uint32(n), items[n:]
 	}
@@ -125,13 +130,18 @@ func (d *decoder) upTo(most uint64) uint64 {
 
 func (d *decoder) number() uint64 { return d.upTo(math.MaxUint64) }
 
-// location reads a disk block of the log, or 0.
+// location reads a location in the log, or 0.
 func (d *decoder) location() uint64 {
-	loc := d.upTo(d.blocks - 1)
-	if !d.require(loc == 0 || loc >= logStart) {
+	loc := d.number()
+	if !d.require(loc == 0 || inLog(loc, 1, d.blocks)) {
 		return 0
 	}
 	return loc
+}
+
+// inLog reports whether n locations from loc on are in the log of a disk of so many blocks.
+func inLog(loc, n, blocks uint64) bool {
+	return loc < 2*compressedBit && inSegment(loc) >= logStart && inSegment(loc) < blocks && inSegment(loc+n-1) < blocks
 }
 
 // change reads a change that begins at or after block next, and before end. It returns the number of its page.
@@ -147,10 +157,16 @@ func (d *decoder) change(w *pageChange, next, end uint32) (page uint32, unsettle
 	w.version, w.loc = ids.Version(d.number()), d.location()
 	if w.kind == kindData {
 		w.sums = d.bytes(int(w.n) * sumBytes)
-		d.require(w.loc+uint64(w.n) <= d.blocks)
+		d.require(inLog(w.loc, uint64(w.n), d.blocks))
 	}
 	if flags&changeTagged != 0 {
 		w.tags = d.bytes(int(w.n) * tagBytes)
+	}
+	if isCompressed(w.loc) && d.require(w.kind == kindData && w.tags == nil) {
+		w.places = d.bytes(int(w.n) * placeBytes)
+		for j := range w.n {
+			d.require(w.placeAt(j).valid())
+		}
 	}
 	d.require(flags&^changeFlags == 0 && w.loc != 0 && next < end && w.first+w.n <= pageBlocks && (w.tags == nil || w.kind == kindData))
 	return next / pageBlocks, flags&changeUnsettled != 0
@@ -177,7 +193,7 @@ func appendPage(b []byte, p *page, seed uint32) []byte {
 	items := all[:0]
 	for j := range uint32(pageBlocks) {
 		if e := p.at(j); e.loc != 0 {
-			items = append(items, item{entry: e, block: j, tag: p.tag(j)})
+			items = append(items, item{entry: e, block: j, tag: p.tag(j), place: p.place(j)})
 		}
 	}
 	start := len(b)

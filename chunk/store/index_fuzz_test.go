@@ -54,7 +54,7 @@ func checkpointOf(t testing.TB, s *Store) (manifest []byte, pieces [][]byte) {
 		return b
 	}
 	manifest = read(s.roots[0].manifest)
-	blobs, _ := newStore(Config{}, s.super).decodeManifest(manifest)
+	blobs, _, _ := newStore(Config{}, s.super).decodeManifest(manifest)
 	for _, at := range blobs {
 		pieces = append(pieces, read(at))
 	}
@@ -141,10 +141,12 @@ func FuzzManifest(f *testing.F) {
 	from := storeOfFormat6(f)
 	manifest, _ := checkpointOf(f, from)
 	f.Add(manifest)
+	manifest, _ = checkpointOf(f, compressedFixture(f))
+	f.Add(manifest)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, again := newStore(Config{}, from.super), newStore(Config{}, from.super)
-		pieces, ok := s.decodeManifest(b)
-		if !ok {
+		pieces, counters, ok := s.decodeManifest(b)
+		if !ok || !s.decodeCompression(counters) {
 			return
 		}
 		for _, at := range pieces {
@@ -153,7 +155,7 @@ func FuzzManifest(f *testing.F) {
 			}
 		}
 		s.journal.pieces = pieces
-		if same, ok := again.decodeManifest(s.encodeManifest()); !ok || !slices.Equal(same, pieces) {
+		if same, _, ok := again.decodeManifest(s.encodeManifest()); !ok || !slices.Equal(same, pieces) {
 			t.Fatalf("the pieces %v come back as %v", pieces, same)
 		}
 		for i, g := range s.segs {

@@ -60,6 +60,7 @@ type SegmentReport struct {
 	Opening uint32         `json:"life"`
 	Used    uint32         `json:"usedBlocks"`
 	Live    uint32         `json:"liveBlocks"`
+	Saved   uint32         `json:"savedBytes"`      // by compressing some of those
 	Marks   uint64         `json:"tombstoneBlocks"` // live tombstones, holes and poisoned blocks
 	Batches int            `json:"batches"`
 	Records map[string]int `json:"records"` // by kind
@@ -137,7 +138,7 @@ func recoverReadOnlyWith(d disk.Disk, p *super, findUses func(*Store, *window) [
 }
 
 // Peek performs read requests on the disk of a store that is not running, without modifying it.
-// Each request's Into receives the blocks as stored, neither verified nor decrypted.
+// Each request's Into receives the blocks decompressed, but neither verified nor decrypted.
 func Peek(d disk.Disk, reads []*wire.Request) error {
 	p, _, err := readSuper(d)
 	if err != nil {
@@ -153,13 +154,21 @@ func Peek(d disk.Disk, reads []*wire.Request) error {
 		if err := s.resolve(s.vols[q.Volume], r); err != nil {
 			return err
 		}
+		if err := s.findPlaces(s.vols[q.Volume], r); err != nil {
+			return err
+		}
 		clear(q.Into)
 		for i, e := range r.ents {
 			if e.kind != kindData {
 				continue
 			}
-			if err := disk.ReadAt(d, q.Into[i*blockBytes:][:blockBytes], offset(e.loc)); err != nil {
+			block := q.Into[i*blockBytes:][:blockBytes]
+			off, size := s.onDisk(e.loc, r.place(i))
+			if err := disk.ReadAt(d, block[:size], off); err != nil {
 				return err
+			}
+			if isCompressed(e.loc) {
+				Decompress(block, block[:size])
 			}
 		}
 	}
@@ -229,14 +238,14 @@ func (r *Report) log(s *Store, c *recovery) {
 func (r *Report) segments(s *Store, c *recovery, progress func(done, of int)) error {
 	for i, u := range c.chain {
 		g := u.seg
-		sr := SegmentReport{Number: g.n, Gen: g.gen, Last: g.last, Opening: g.opening, Used: g.tail, Live: g.live, Marks: g.marks, Records: map[string]int{}}
-		err := s.scan(&c.w, use{seg: g, gen: u.gen, opening: u.opening, last: u.last, headed: true}, func(h *batchHead, at uint32, b []byte) error {
+		sr := SegmentReport{Number: g.n, Gen: g.gen, Last: g.last, Opening: g.opening, Used: g.tail, Live: g.live, Saved: g.saved, Marks: g.marks, Records: map[string]int{}}
+		err := s.scan(&c.w, use{seg: g, gen: u.gen, opening: u.opening, last: u.last, headed: true}, func(h *batchHead, _ uint32, b []byte) error {
 			if h.lsn >= c.cut {
 				return errDone
 			}
 			sr.Batches++
 			r.BatchesVerified++
-			return r.batch(s, c, &sr, g, at, bytes.Clone(b), h)
+			return r.batch(s, c, &sr, g, bytes.Clone(b), h)
 		})
 		if err != nil && err != errDone {
 			return err
@@ -250,14 +259,14 @@ func (r *Report) segments(s *Store, c *recovery, progress func(done, of int)) er
 }
 
 // batch counts the records of a batch and verifies its live data.
-func (r *Report) batch(s *Store, c *recovery, sr *SegmentReport, g *segment, at uint32, head []byte, h *batchHead) error {
+func (r *Report) batch(s *Store, c *recovery, sr *SegmentReport, g *segment, head []byte, h *batchHead) error {
 	return eachRecord(head, h, func(rec *record, data uint32) error {
 		sr.Records[rec.kind.String()]++
 		if rec.kind != kindData {
 			return nil
 		}
 		for i := range rec.count {
-			loc := s.locate(g, at+1+data+i)
+			loc := s.locationOf(h, rec, data) + uint64(i)
 			k := badKey{ids.VolumeID(rec.volume), ids.ChunkID(rec.chunk), ids.LayerID(rec.layer), ids.Block(rec.block + i)}
 			ch := s.chunkOf(k.v, k.c, k.l)
 			if ch == nil {
@@ -269,19 +278,42 @@ func (r *Report) batch(s *Store, c *recovery, sr *SegmentReport, g *segment, at 
 				}
 				continue // no longer live
 			}
-			b := c.w.expect(loc, s.locate(g, s.super.segBlocks), func(b []byte) bool { return rec.holds(i, b) })
-			switch {
+			intact := false
+			if rec.compressed() {
+				intact = s.decodes(&c.w, head, h, rec, i)
+			} else {
+				intact = c.w.expect(loc, s.locate(g, s.super.segBlocks), func(b []byte) bool { return rec.holds(i, b) }) != nil
+			}
+			switch first, end := s.diskBlocks(loc, rec.place(i)); {
 			case c.w.err != nil:
 				return c.w.err
-			case c.w.unreadable[loc]:
+			case c.w.unreadable[first] || c.w.unreadable[end-1]:
 				r.damage("volume %d, chunk %d, layer %d, block %d: the disk cannot read it (segment %d)", k.v, k.c, k.l, k.b, g.n)
-			case b == nil:
+			case !intact:
 				r.damage("volume %d, chunk %d, layer %d, block %d: its checksum is wrong (segment %d)", k.v, k.c, k.l, k.b, g.n)
 			default:
 				r.BlocksVerified++
 			}
 		}
 		return nil
+	})
+}
+
+// decodes reports whether block i of a compressed record is intact, and yields the data that was written.
+func (s *Store) decodes(w *window, head []byte, h *batchHead, r *record, i uint32) bool {
+	loc, p := s.locationOf(h, r, 0), r.place(i)
+	first, end := s.diskBlocks(loc, p)
+	last := s.locate(s.segOf(loc), s.super.segBlocks)
+	expands := func(read func(at uint64) []byte) bool {
+		var covering []byte
+		for at := first; at < end; at++ {
+			covering = append(covering, read(at)...)
+		}
+		return len(covering) == int(offset(end-first)) &&
+			expand(ids.VolumeID(r.volume), r.entry(i), covering[:blockBytes], covering[p.offset()%blockBytes:][:p.size()])
+	}
+	return expands(func(at uint64) []byte { return w.block(at, last) }) || expands(func(at uint64) []byte {
+		return w.expect(at, last, func(b []byte) bool { return holdsDiskBlock(head, h, uint32(at-h.at-1), b) })
 	})
 }
 
@@ -317,7 +349,7 @@ func (r *Report) volumes(s *Store) error {
 func (k kind) String() string {
 	names := map[kind]string{kindHole: "hole", kindData: "data", kindZero: "zero", kindPoison: "poison", kindDrop: "drop", kindVolume: "volume",
 		kindFree: "free", kindClean: "clean", kindHead: "head", kindSegments: "segments", kindVolumes: "volumes", kindDrops: "drops",
-		kindGaps: "gaps", kindRoot: "root", kindLayers: "layers", kindLayerTable: "layer table", kindLongLayers: "long layers"}
+		kindGaps: "gaps", kindRoot: "root", kindLayers: "layers", kindLayerTable: "layer table", kindLongLayers: "long layers", kindSums: "sums"}
 	if n, ok := names[k]; ok {
 		return n
 	}

@@ -27,18 +27,22 @@ func checkInstall(q *wire.Request) error {
 		if e.More > 0 && (e.Kind == wire.EntryData || e.Kind == wire.EntryPoison) {
 			return status.Errorf(status.Invalid, "install request with a range that is neither zeros nor holes")
 		}
+		if !e.ValidSize() {
+			return status.Errorf(status.Invalid, "install request with an invalid size of a compressed block")
+		}
 		if e.Kind != wire.EntryData {
 			continue
 		}
-		if len(data) < blockBytes {
+		if len(data) < e.Bytes() {
 			return status.Errorf(status.Invalid, "install request with too little data")
 		}
-		if wire.SealedSum(q.Volume, q.Chunk, e.Layer, e.Block, e.Version, data[:blockBytes], e.Tag) != e.Sum {
+		named := *e
+		if named.Chunk = q.Chunk; !named.Holds(q.Volume, data[:e.Bytes()]) {
 			return status.Errorf(status.Corrupt, "block %d was corrupted in transit to the store", e.Block)
 		}
-		data = data[blockBytes:]
+		data = data[e.Bytes():]
 	}
-	if len(data) != 0 {
+	if len(q.Data) != wire.WholeBlocks(len(q.Data)-len(data)) {
 		return status.Errorf(status.Invalid, "install request with too much data")
 	}
 	return nil
@@ -47,6 +51,7 @@ func checkInstall(q *wire.Request) error {
 // install sets blocks to exactly the state in the entries, run by run.
 func (s *Store) install(v *vol, q *wire.Request) error {
 	data := q.Data
+	var compressed []compressedBlock
 	for i := 0; i < len(q.Entries); {
 		e := &q.Entries[i]
 		c := v.chunk(q.Chunk, e.Layer, true)
@@ -57,10 +62,19 @@ func (s *Store) install(v *vol, q *wire.Request) error {
 			i++
 			continue
 		}
+		if e.Size > 0 {
+			if apply, err := s.installs(c, e, q); err != nil {
+				return err
+			} else if apply {
+				compressed = append(compressed, compressedBlock{c: c, block: e.Block, sum: e.Sum, version: e.Version, data: data[:e.Bytes()]})
+			}
+			data, i = data[e.Bytes():], i+1
+			continue
+		}
 		n, sums, tags := 0, []uint32(nil), tags(nil)
 		for ; i+n < len(q.Entries); n++ {
 			o := &q.Entries[i+n]
-			if o.More > 0 || o.Kind != e.Kind || o.Layer != e.Layer || o.Version != e.Version || o.Block != e.Block+ids.Block(n) {
+			if o.More > 0 || o.Size > 0 || o.Kind != e.Kind || o.Layer != e.Layer || o.Version != e.Version || o.Block != e.Block+ids.Block(n) {
 				break
 			}
 			apply, err := s.installs(c, o, q)
@@ -88,7 +102,7 @@ func (s *Store) install(v *vol, q *wire.Request) error {
 		}
 		data, i = data[size:], i+max(n, 1)
 	}
-	return nil
+	return s.appendCompressed(compressed)
 }
 
 // installRange appends a record for each part of a range that replaces what is stored.

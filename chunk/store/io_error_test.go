@@ -93,7 +93,7 @@ func callSite(fset *token.FileSet, call *ast.CallExpr) string {
 	return ""
 }
 
-var closure = regexp.MustCompile(`(\.func\d+|-fm)+(\.\d+)*$`)
+var closure = regexp.MustCompile(`(\.func\d+|-fm|-range\d+)+(\.\d+)*$`)
 
 // siteOf names the place where an operation was created, as ioSites does.
 func siteOf(op *disk.Op) string {
@@ -350,7 +350,7 @@ func failedRebuildCalls(t *testing.T) (sites []string) {
 // permanently: it writes, syncs and acknowledges nothing more. Flushed data survives any failure.
 func TestEveryIOFailureIsHandled(t *testing.T) {
 	failed := map[string]int{}
-	for seed := range uint64(3) {
+	for _, seed := range []uint64{0, 1, 2, 3 | compressingSeed} {
 		plan := &tracer{Mem: disk.NewMem(testSize + 2*testSeg)}
 		if _, _, err := wholeLife(t, plan, seed); err != nil {
 			t.Fatal(err)

@@ -19,8 +19,9 @@ import (
 // a chunk and a layer.
 //
 //	change   key | data blocks of the page afterwards u8 | the change, from block 0 of the chunk
-//	dead     first disk block | blocks
+//	dead     first location | blocks
 //	bitmap   segment | its words u64
+//	longer   segment | words | its words u64; for a bitmap with compressed blocks
 //	region   key | number | pages u32, one bit each; 0 removes the region and ends the record |
 //	         1 if the volume has tags u8 | offset and size of its blob | asOf | baseTop |
 //	         for each page: its summary | deltas | their changes, from block 0 of the region
@@ -31,6 +32,7 @@ const (
 	recordChange = 'c'
 	recordDead   = 'd'
 	recordBitmap = 'b'
+	recordLonger = 'l'
 	recordRegion = 'r'
 
 	samePage = 0xff
@@ -170,7 +172,7 @@ func appendRegion(b []byte, r *region) []byte {
 		items := all[:0]
 		for page := r.deltas[k].block / pageBlocks; k < len(r.deltas) && r.deltas[k].block/pageBlocks == page; k++ {
 			d := &r.deltas[k]
-			items = append(items, item{d.entry(), uint32(d.block), r.tag(k), d.unsettled})
+			items = append(items, item{d.entry(), uint32(d.block), r.tag(k), r.places.at(k), d.unsettled})
 		}
 		b, next = appendItems(b, items, next), items[len(items)-1].block+1
 	}
@@ -189,8 +191,13 @@ func appendSummary(b []byte, p summary, base base) []byte {
 }
 
 // bitmap records the bitmap of a segment, and returns the size of the record.
-func (j *journal) bitmap(g *segment) int {
-	b := binary.AppendUvarint(j.begin(recordBitmap), uint64(g.n))
+func (j *journal) bitmap(g *segment, usualWords int) int {
+	var b []byte
+	if len(g.bitmap) == usualWords {
+		b = binary.AppendUvarint(j.begin(recordBitmap), uint64(g.n))
+	} else {
+		b = binary.AppendUvarint(binary.AppendUvarint(j.begin(recordLonger), uint64(g.n)), uint64(len(g.bitmap)))
+	}
 	for _, word := range g.bitmap {
 		b = le.AppendUint64(b, word)
 	}
@@ -289,7 +296,7 @@ func (s *Store) continueDump() {
 			}
 		case d.segment < len(s.segs):
 			if g := s.segs[d.segment]; g.live > 0 {
-				n = j.bitmap(g)
+				n = j.bitmap(g, s.super.bitmapWords())
 			}
 			d.segment++
 		default:

@@ -36,7 +36,7 @@ func longestJournal(dataBytes int64) (super, [][]byte) {
 		}
 	}
 	for _, g := range s.segs {
-		s.count(entry{loc: s.base(g), kind: kindData}, s.super.segBlocks*4/5)
+		s.count(&pageChange{loc: s.base(g), kind: kindData, n: s.super.segBlocks * 4 / 5})
 	}
 	var pieces [][]byte
 	for s.beginDump(); j.dump != nil; pieces, j.unplaced = append(pieces, j.unplaced...), nil {

@@ -36,7 +36,7 @@ func (s *Store) loadCheckpoint(r root) error {
 	if err != nil {
 		return err
 	}
-	pieces, ok := s.decodeManifest(b)
+	pieces, counters, ok := s.decodeManifest(b)
 	if !ok {
 		return errCheckpoint
 	}
@@ -44,7 +44,7 @@ func (s *Store) loadCheckpoint(r root) error {
 	if err := s.readBlobs(pieces, l.apply); err != nil {
 		return err
 	}
-	ok = l.finish(r.from)
+	ok = l.finish(r.from) && s.decodeCompression(counters)
 	for _, at := range append(pieces, r.manifest) {
 		ok = ok && s.adoptBlob(at.blob)
 	}
@@ -85,18 +85,18 @@ func (s *Store) adoptBlob(b blob) bool {
 func (l *journalLoader) apply(piece []byte) error {
 	s, d := l.s, &decoder{b: piece, blocks: l.s.super.blocks()}
 	for d.more() {
-		switch d.byte() {
+		switch record := d.byte(); record {
 		case recordChange:
 			l.change(d)
 		case recordRegion:
 			l.region(d)
 		case recordDead:
-			loc := d.location()
-			for n := d.upTo(d.blocks - loc); n > 0 && d.require(loc != 0); n-- {
-				s.uncount(entry{loc: loc + n - 1, kind: kindData})
+			loc, n := d.location(), d.upTo(d.blocks*numbersPerBlock)
+			for ; n > 0 && d.require(inLog(loc, n, d.blocks)); n-- {
+				s.uncount(entry{loc: loc + n - 1, kind: kindData}, 0) // the manifest has the savings
 			}
-		case recordBitmap:
-			l.bitmap(d)
+		case recordBitmap, recordLonger:
+			l.bitmap(d, record == recordLonger)
 		default:
 			d.require(false)
 		}
@@ -129,7 +129,8 @@ func (l *journalLoader) change(d *decoder) {
 		return
 	}
 	if c.changes = append(c.changes, record[:len(record)-len(d.b)]...); w.kind == kindData {
-		l.s.count(w.entry, w.n)
+		w.places = nil // the manifest has the savings
+		l.s.count(&w)
 	}
 }
 
@@ -151,9 +152,14 @@ func (l *journalLoader) updated(c *loadedChunk) *chunk {
 	return c.chunk
 }
 
-func (l *journalLoader) bitmap(d *decoder) {
+func (l *journalLoader) bitmap(d *decoder, longer bool) {
 	s := l.s
-	g, words := s.segs[d.upTo(uint64(len(s.segs)-1))], d.bytes(8*s.super.bitmapWords())
+	g, n := s.segs[d.upTo(uint64(len(s.segs)-1))], s.super.bitmapWords()
+	if longer {
+		n = int(d.upTo(uint64(n) * (1 + numbersPerBlock)))
+	}
+	d.require(n >= s.super.bitmapWords())
+	words := d.bytes(8 * n)
 	if d.bad {
 		return
 	}
@@ -202,7 +208,7 @@ func (d *decoder) summary(f form) (p summary, b base) {
 	p.top, p.data = ids.Version(d.number()), d.byte()
 	if d.require(f <= baseMixed && p.data <= pageBlocks); f == baseUniform {
 		e := entry{kind: kind(d.byte()), version: ids.Version(d.number()), loc: d.location()}
-		d.require(e.kind <= kindPoison && e.kind != kindData)
+		d.require(e.kind <= kindPoison && e.kind != kindData && !isCompressed(e.loc))
 		return p, uniformBase(e)
 	}
 	if b = (base{form: f, ref: pageSlice(d.upTo(math.MaxUint32))}); f != baseFull {
@@ -223,6 +229,8 @@ func (l *journalLoader) deltas(d *decoder, r *region) {
 		}
 		if w.tags != nil {
 			x.splice(r, 0, 0, 0, true)
+		} else if w.places != nil {
+			x.setPlaces(r, k, &w)
 		}
 		for j := range w.n {
 			r.deltas[k] = delta{block: uint16(page*pageBlocks + w.first + j), unsettled: unsettled}

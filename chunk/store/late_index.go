@@ -59,7 +59,7 @@ func (l *storeLock) indexLate() {
 func (s *Store) mayIndexLate(q *wire.Request) bool {
 	return s.cfg.Stage != nil && q.Kind == wire.Write && q.Flags&wire.FlagDurable == 0 && q.Version > s.mu.top &&
 		s.mu.blocks+q.Count <= maxLateBlocks && s.idx.serving &&
-		s.live+maxLateBlocks <= s.dataLimit() && s.idx.directoryRoom() > maxLateBlocks*pageBlocks*blockBytes
+		s.occupied()+maxLateBlocks <= s.dataLimit() && s.idx.directoryRoom() > maxLateBlocks*pageBlocks*blockBytes
 }
 
 // serveFirst is serveNew, but may leave the index to later.

@@ -245,8 +245,7 @@ func (p *layerPlayer) play(n int) {
 		}
 		p.t = after
 		if p.rng.IntN(4) == 0 {
-			p.now += 300 * time.Millisecond
-			p.s.Step(p.now)
+			p.step(300 * time.Millisecond)
 		}
 	}
 }
@@ -311,7 +310,7 @@ func TestLayersAgainstTheModel(t *testing.T) {
 	if testing.Short() {
 		seeds = 6
 	}
-	for seed := range seeds {
+	for _, seed := range bothSeeds(seeds) {
 		d := formatMem(t)
 		cfg := func() Config {
 			c := Config{Disk: d, BootID: testBoot}
@@ -393,7 +392,7 @@ func TestCrashWithLayers(t *testing.T) {
 	if testing.Short() {
 		seeds, step = 1, 23
 	}
-	for seed := range seeds {
+	for _, seed := range bothSeeds(seeds) {
 		ops := 0
 		for cut := 1 + int(seed)%step; ; cut += step {
 			d := formatMem(t)
@@ -458,8 +457,7 @@ func (p *layerPlayer) cutRun(n int) []*tree {
 			since = []*tree{after}
 		}
 		if p.rng.IntN(4) == 0 {
-			p.now += 600 * time.Millisecond
-			p.s.Step(p.now)
+			p.step(600 * time.Millisecond)
 		}
 	}
 	return since

@@ -54,7 +54,9 @@ import (
 //	kind      fields                                            payload
 //	data      a run of count blocks at version; flag 1 = its    count checksums; with flag 2
 //	          data did not match its checksum when it was       count tags of 16 bytes follow
-//	          moved; flag 2 = there are encrypted blocks in it
+//	          moved; flag 2 = there are encrypted blocks in it; with flag 4, count places and the
+//	          flag 4 = its blocks are compressed                number of its first block, all u32
+//	sums      ends a batch of compressed data (compressed.go)   count checksums, of its disk blocks
 //	zero      a run of tombstones at version                    -
 //	hole      a run of blocks set back to never written         -
 //	poison    a run of blocks with no good copy left            -
@@ -85,14 +87,14 @@ import (
 //
 // The head repeats the roots of the kept checkpoints too, as root records.
 //
-// This is format 6. Format 7 has the same layout, and keeps out release 1.2, which would obey reverted metadata
+// This is format 6. Format 7 adds compressed blocks, and keeps out release 1.2, which would obey reverted metadata
 // (format_upgrade.go). migrate.go describes the older ones.
 //
 // Crash consistency: see docs/dev/formats.md.
 const (
 	formatOldest = 2
 	formatIndex  = 6
-	formatEras   = 7 // its volume records may prove a revert of the metadata
+	formatEras   = 7 // its volume records may prove a revert of the metadata, and it may have compressed blocks
 
 	blockBytes = ids.BlockSize
 	logStart   = 16 // first block of segment 0
@@ -110,12 +112,13 @@ const (
 	maxBootBytes = 64
 	maxCluster   = 128
 
-	flagHead   = 1 // batch: part of a segment's head
-	flagIntact = 1 // volume record or table entry
-	flagBad    = 1 // data record: its block was already corrupt when it was moved
-	flagTags   = 2 // data record: it has tags
-	flagBack   = 1 // drop record: the chunk has been readmitted
-	flagOwn    = 1 // root record: set from format 6 on
+	flagHead       = 1 // batch: part of a segment's head
+	flagIntact     = 1 // volume record or table entry
+	flagBad        = 1 // data record: its block was already corrupt when it was moved
+	flagTags       = 2 // data record: it has tags
+	flagCompressed = 4 // data record: its blocks are compressed
+	flagBack       = 1 // drop record: the chunk has been readmitted
+	flagOwn        = 1 // root record: set from format 6 on
 )
 
 // kind is the type of a record. The first four are also the states of a block.
@@ -141,6 +144,7 @@ const (
 	kindLayers     kind = 26
 	kindLayerTable kind = 27
 	kindLongLayers kind = 28
+	kindSums       kind = 29
 )
 
 var le = binary.LittleEndian
@@ -207,6 +211,7 @@ func (p *super) mark() uint64 { return le.Uint64(p.ID[:]) ^ le.Uint64(p.ID[8:]) 
 // batchHead is the fixed part of a batch's first block.
 type batchHead struct {
 	opening uint32
+	start   uint32 // offset of its compressed data in the segment, or 0; derived from its records
 	mark    uint64
 	gen     uint64
 	lsn     uint64
@@ -262,7 +267,7 @@ func parseBatch(b []byte) (batchHead, bool) {
 	if int(h.used) > batchRoom || h.lsn < h.gen || h.lsn == 0 || h.durable > h.lsn || h.written > h.lsn {
 		return batchHead{}, false
 	}
-	data, n := uint32(0), uint16(0)
+	data, n, compressed := uint32(0), uint16(0), false
 	rest := b[batchFixed : batchFixed+int(h.used)]
 	for len(rest) > 0 {
 		r, next, ok := parseRecord(rest)
@@ -272,10 +277,12 @@ func parseBatch(b []byte) (batchHead, bool) {
 		if r.kind == kindData {
 			data += r.count
 		}
+		compressed = compressed || r.compressed() || r.kind == kindSums
 		rest = next
 		n++
 	}
-	return h, data == uint32(h.blocks) && n == h.records
+	ok := n == h.records && (compressed && h.checkCompressed(b) || !compressed && data == uint32(h.blocks))
+	return h, ok
 }
 
 // record is one decoded record. payload points into the batch's block.
@@ -317,6 +324,8 @@ func parseRecord(b []byte) (r record, rest []byte, ok bool) {
 	switch r.kind {
 	case kindData:
 		size = r.payloadSize()
+	case kindSums:
+		size = sumBytes * int(r.count)
 	case kindHead:
 		size = int(r.count)
 		if size > maxBootBytes {
@@ -344,7 +353,7 @@ func parseRecord(b []byte) (r record, rest []byte, ok bool) {
 // tagged reports whether a record has tags.
 func (r *record) tagged() bool { return r.kind == kindData && r.flags&flagTags != 0 }
 
-// perBlock returns a data record's payload size per block.
+// perBlock returns an uncompressed data record's payload size per block.
 func (r *record) perBlock() int {
 	if r.tagged() {
 		return sumBytes + tagBytes
@@ -356,6 +365,9 @@ func (r *record) perBlock() int {
 func (r *record) payloadSize() int {
 	if r.kind != kindData {
 		return 0
+	}
+	if r.compressed() {
+		return (sumBytes+placeBytes)*int(r.count) + numberBytes
 	}
 	return r.perBlock() * int(r.count)
 }
@@ -370,13 +382,37 @@ func (r *record) tag(i uint32) (t wire.Tag) {
 	return t
 }
 
+// entry describes block i of a data record.
+func (r *record) entry(i uint32) wire.Entry {
+	return wire.Entry{Chunk: ids.ChunkID(r.chunk), Layer: ids.LayerID(r.layer), Block: ids.Block(r.block + i), Version: ids.Version(r.version),
+		Kind: wire.EntryData, Sum: r.sum(i), Tag: r.tag(i), Size: r.place(i).units()}
+}
+
 // holds reports whether data matches the checksum of the record's block i.
 func (r *record) holds(i uint32, data []byte) bool {
-	return wire.SealedSum(ids.VolumeID(r.volume), ids.ChunkID(r.chunk), ids.LayerID(r.layer), ids.Block(r.block+i), ids.Version(r.version), data, r.tag(i)) == r.sum(i)
+	if r.kind == kindSums {
+		return wire.Checksum(data) == r.sum(i)
+	}
+	e := r.entry(i)
+	return e.Holds(ids.VolumeID(r.volume), data)
+}
+
+// coversDisk reports whether the record's checksums are those of whole disk blocks.
+func (r *record) coversDisk() bool {
+	return r.kind == kindSums || r.kind == kindData && !r.compressed()
+}
+
+// holdsDiskBlock reports whether data is the right content for disk block n after a batch's first one.
+func holdsDiskBlock(b []byte, h *batchHead, n uint32, data []byte) (intact bool) {
+	err := eachRecord(b, h, func(r *record, first uint32) error {
+		intact = intact || r.coversDisk() && n-first < r.count && r.holds(n-first, data)
+		return nil
+	})
+	return intact && err == nil
 }
 
 // eachRecord calls f for each record of a parsed batch, with the index of the record's first data
-// block within the batch.
+// block within the batch. That is 0 in a batch of compressed data.
 func eachRecord(b []byte, h *batchHead, f func(r *record, data uint32) error) error {
 	rest, data := b[batchFixed:batchFixed+int(h.used)], uint32(0)
 	for len(rest) > 0 {
@@ -387,7 +423,7 @@ func eachRecord(b []byte, h *batchHead, f func(r *record, data uint32) error) er
 		if err := f(&r, data); err != nil {
 			return err
 		}
-		if r.kind == kindData {
+		if r.kind == kindData && !r.compressed() {
 			data += r.count
 		}
 		rest = next

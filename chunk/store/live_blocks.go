@@ -8,6 +8,7 @@
 package store
 
 import (
+	"math/bits"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -26,52 +27,72 @@ const (
 	settlePages = 256
 )
 
-// bit returns the word and the mask of a disk block in the bitmap of its segment.
-func (s *Store) bit(g *segment, loc uint64) (word int, mask uint64) {
-	at := loc - s.base(g)
-	return int(at / 64), 1 << (at % 64)
+// bit returns the position of a data block in the bitmap of its segment.
+func (s *Store) bit(g *segment, loc uint64) uint32 {
+	if isCompressed(loc) {
+		return uint32(64*s.super.bitmapWords()) + uint32(loc-s.numbered(g, 0))
+	}
+	return uint32(loc - s.base(g))
 }
 
-// counted reports whether the bit of a disk block is set.
+// counted reports whether the bit of a data block is set.
 func (s *Store) counted(loc uint64) bool {
 	g := s.segOf(loc)
-	return g.counts(uint32(loc - s.base(g)))
+	return g.counts(s.bit(g, loc))
 }
 
-// counts reports whether the bit of a block of the segment is set.
-func (g *segment) counts(at uint32) bool { return g.bitmap != nil && g.bitmap[at/64]>>(at%64)&1 != 0 }
+// counts reports whether a bit of the segment is set.
+func (g *segment) counts(at uint32) bool {
+	return int(at/64) < len(g.bitmap) && g.bitmap[at/64]>>(at%64)&1 != 0
+}
 
-// count adds n entries like e, which are all in one segment, to that segment's counters. Data blocks are consecutive.
-func (s *Store) count(e entry, n uint32) {
-	g := s.segOf(e.loc)
-	if e.kind != kindData {
-		g.marks += uint64(n)
-		return
+// uncompressed returns the segment's uncompressed blocks that count.
+func (s *Store) uncompressed(g *segment) uint32 {
+	n := g.live
+	for _, word := range g.bitmap[min(s.super.bitmapWords(), len(g.bitmap)):] {
+		n -= uint32(bits.OnesCount64(word))
 	}
-	if g.bitmap == nil {
-		g.bitmap = make([]uint64, s.super.bitmapWords())
+	return n
+}
+
+// count adds the entries of a change to the counters of their segment, which it returns.
+func (s *Store) count(w *pageChange) *segment {
+	g := s.segOf(w.loc)
+	if w.kind != kindData {
+		g.marks += uint64(w.n)
+		return g
 	}
-	for loc, end := e.loc, min(e.loc+uint64(n), s.locate(g, s.super.segBlocks)); loc < end; loc++ {
-		if word, mask := s.bit(g, loc); g.bitmap[word]&mask == 0 {
-			g.bitmap[word] |= mask
-			g.live++
+	first := s.bit(g, w.loc)
+	if words := int(first+w.n+63) / 64; words > len(g.bitmap) {
+		g.bitmap = append(g.bitmap, make([]uint64, max(words, s.super.bitmapWords())-len(g.bitmap))...)
+	}
+	for j := range w.n {
+		if at := first + j; !g.counts(at) {
+			g.bitmap[at/64] |= 1 << (at % 64)
+			if g.live++; w.places != nil {
+				saves := w.placeAt(j).saves()
+				g.saved, s.saved = g.saved+saves, s.saved+uint64(saves)
+			}
 		}
 	}
+	return g
 }
 
 func (p *super) bitmapWords() int { return int(p.segBlocks+63) / 64 }
 
 // uncount removes an entry from its segment's counters. For data, that may be repeated.
-func (s *Store) uncount(e entry) {
+func (s *Store) uncount(e entry, p place) {
 	if e.loc == 0 {
 		return
 	}
 	g := s.segOf(e.loc)
 	if e.kind != kindData {
 		g.marks--
-	} else if word, mask := s.bit(g, e.loc); g.bitmap != nil && g.bitmap[word]&mask != 0 {
-		g.bitmap[word] &^= mask
-		g.live--
+	} else if at := s.bit(g, e.loc); g.counts(at) {
+		g.bitmap[at/64] &^= 1 << (at % 64)
+		if g.live--; isCompressed(e.loc) {
+			g.saved, s.saved = g.saved-p.saves(), s.saved-uint64(p.saves())
+		}
 		s.journal.died(e.loc)
 	} else {
 		return
@@ -92,7 +113,7 @@ func (s *Store) countData(c *chunk, i int, n int32) {
 	s.live += uint64(n)
 }
 
-// sameUse reports whether the segment of a disk block has been in the log since an LSN.
+// sameUse reports whether the segment of a location has been in the log since an LSN.
 func (s *Store) sameUse(loc, since uint64) bool {
 	if loc == 0 {
 		return false
@@ -113,9 +134,9 @@ func (s *Store) clearDangling(p *page) {
 	}
 }
 
-// isLive reports whether the data at loc, which a record assigns to block b of c, is the newest of that
+// isLive reports whether the data at loc and place at, which a record assigns to block b of c, is the newest of that
 // block. It fetches no page.
-func (s *Store) isLive(c *chunk, b ids.Block, loc uint64) bool {
+func (s *Store) isLive(c *chunk, b ids.Block, loc uint64, at place) bool {
 	if !s.counted(loc) {
 		return false
 	}
@@ -129,7 +150,7 @@ func (s *Store) isLive(c *chunk, b ids.Block, loc uint64) bool {
 		d := &r.deltas[k]
 		if d.entry().loc != loc && d.unsettled { // then this is the block that it has replaced
 			s.idx.settle(r, k)
-			s.uncount(entry{loc: loc, kind: kindData})
+			s.uncount(entry{loc: loc, kind: kindData}, at)
 		}
 		return d.entry().loc == loc
 	}
@@ -188,26 +209,28 @@ func (s *Store) indexPage(c *chunk, n uint32, w *pageChange) (err error) {
 	k, hi := r.deltasOf(n, w.first, w.n)
 	for j := w.first; j < w.first+w.n; j++ {
 		var old entry
+		var at place
 		switch {
 		case k < hi && uint32(r.deltas[k].block)%pageBlocks == j:
-			old = r.deltas[k].entry()
+			old, at = r.deltas[k].entry(), r.places.at(k)
 			unsettled.put(j, r.deltas[k].unsettled)
 			k++
 		case p != nil:
-			old = p.at(j)
+			old, at = p.at(j), p.place(j)
 		case base.form == baseUniform:
 			old = base.one()
 		case w.replaces != 0:
-			old = entry{loc: w.replaces + uint64(j-w.first), kind: kindData}
+			old, at = entry{loc: w.replaces + uint64(j-w.first), kind: kindData}, w.placeAt(j-w.first) // no move changes a compressed size
 		case base.filled().has(j):
 			old.kind = kindData
 			unsettled.put(j, true)
 		}
-		if s.uncount(old); old.kind == kindData {
+		if s.uncount(old, at); old.kind == kindData {
 			data--
 		}
 	}
-	if s.count(w.entry, w.n); w.kind == kindData {
+	if g := s.count(w); w.kind == kindData {
+		s.noteUntried(g, c.v, w)
 		data += int32(w.n)
 	}
 	s.countData(c, i, data)
@@ -229,9 +252,10 @@ func (x *index) prefetchUnsettled(r *region) {
 	}
 }
 
-// settleDue reports whether the blocks that unsettled deltas have replaced are needed for compaction.
+// settleDue reports whether the blocks that unsettled deltas have replaced are needed for compaction, or make
+// the store look much fuller than it is.
 func (s *Store) settleDue() bool {
-	return s.idx.unsettled > s.capacity/unsettledPart || s.compact.idle && s.low()
+	return s.idx.unsettled > s.capacity/unsettledPart || s.compact.idle && s.low() || s.saved > 0 && s.idx.unsettled > s.unoccupied()/4
 }
 
 // settleSome starts fetching some pages that have unsettled deltas, unless it has done so already.
@@ -297,7 +321,7 @@ func (s *Store) forgetRegion(r *region) error {
 			return err
 		}
 		for k := range uint32(pageBlocks) {
-			s.uncount(p.at(k))
+			s.uncount(p.at(k), p.place(k))
 		}
 		s.countData(r.c, i, -int32(r.c.pages[i].data))
 	}

@@ -152,7 +152,7 @@ func (s *Store) resolveLong(v *vol, c *longChain, r *read) error {
 			}
 		}
 		if r.ents[i], r.depth[i] = p.ents[j], p.depth[j]; p.tags != nil {
-			(*r.tags)[i] = p.tags[j]
+			r.more.tags[i] = p.tags[j]
 		}
 	}
 	return nil

@@ -124,7 +124,7 @@ func (s *Store) stepMerges(out *outbox) error {
 		}
 		switch {
 		case len(m.blocks) > 0:
-			if s.live+uint64(len(m.blocks)) > s.mergeLimit() {
+			if s.occupied()+uint64(len(m.blocks)) > s.mergeLimit() {
 				s.endMerge(m, status.NoSpace, errFull.Error(), out)
 				continue
 			}
@@ -155,7 +155,7 @@ func (s *Store) stepMerges(out *outbox) error {
 
 // gather collects the next window. done reports that it reached the end of the chunk.
 func (s *Store) gather(m *merge, window int) (done bool, err error) {
-	m.blocks, m.ents, m.tags = m.blocks[:0], m.ents[:0], m.tags[:0]
+	m.blocks, m.ents, m.tags, m.places = m.blocks[:0], m.ents[:0], m.tags[:0], m.places[:0]
 	end := m.from.end()
 	for scanned := 0; m.at < end && len(m.blocks) < window && scanned < mergeScan; scanned++ {
 		if next := m.from.next(m.at); next > m.at {
@@ -166,10 +166,14 @@ func (s *Store) gather(m *merge, window int) (done bool, err error) {
 		if err != nil {
 			return false, err
 		}
+		var at place
+		if isCompressed(e.loc) {
+			at, _ = s.idx.placeOf(m.from, m.at) // it is where the entry was
+		}
 		switch {
 		case e.kind == kindHole || !s.unshadowed(m, m.at):
 			m.at++
-		case e.kind == kindData && s.unwritten(e.loc) != nil:
+		case e.kind == kindData && s.unwritten(e.loc, at) != nil:
 			m.staged = s.lsn // just repaired, and not yet written
 			return false, nil
 		case e.kind == kindData:
@@ -180,7 +184,7 @@ func (s *Store) gather(m *merge, window int) (done bool, err error) {
 				}
 				m.tags = append(m.tags, tag)
 			}
-			m.blocks, m.ents = append(m.blocks, m.at), append(m.ents, e)
+			m.blocks, m.ents, m.places = append(m.blocks, m.at), append(m.ents, e), append(m.places, at)
 			m.at++
 		default:
 			n, err := s.sameMarks(m, e, end)
@@ -261,15 +265,23 @@ func (s *Store) skipWindow(m *merge, bad []int) {
 }
 
 // verify computes the checksums of the window's blocks for the target layer. bad has the indexes of
-// the corrupt and the unreadable blocks.
+// the corrupt and the unreadable blocks. A compressed block is decoded for that, but stays as it is.
 func (m *merge) verify() (sums []uint32, bad []int) {
+	decoded := make([]byte, blockBytes)
 	for i, b := range m.blocks {
-		data, e := m.buf[i*blockBytes:(i+1)*blockBytes], &m.ents[i]
-		tag := m.tags.at(i)
-		if m.unread[i] || !m.from.holds(b, e, tag, data) {
+		e, data, intact := m.from.describe(b, &m.ents[i], m.tags.at(i), m.places[i]), m.block(i), false
+		if e.Size == 0 {
+			intact = e.Holds(m.v.id, data)
+		} else {
+			data, intact = decoded, expand(m.v.id, e, decoded, data)
+		}
+		if m.unread[i] || !intact {
 			bad = append(bad, i)
 		}
-		sums = append(sums, wire.SealedSum(m.v.id, m.from.id, m.into.layer, b, e.version, data, tag))
+		e.Layer, e.Sum = m.into.layer, wire.SealedSum(m.v.id, e.Chunk, m.into.layer, b, e.Version, data, e.Tag)
+		if sums = append(sums, e.Sum); e.Size > 0 {
+			e.Stamp(m.v.id, m.block(i))
+		}
 	}
 	return sums, bad
 }
@@ -283,10 +295,11 @@ func (s *Store) copyMerge(m *merge, sums []uint32) error {
 		}
 		return s.unshadowed(m, m.blocks[i]), nil
 	}
+	var compressed []compressedBlock
 	for i := 0; i < len(m.blocks); {
 		n := 0
 		for ; i+n < len(m.blocks); n++ {
-			if n > 0 && (m.blocks[i+n] != m.blocks[i]+ids.Block(n) || m.ents[i+n].version != m.ents[i].version) {
+			if n > 0 && (m.blocks[i+n] != m.blocks[i]+ids.Block(n) || m.ents[i+n].version != m.ents[i].version || m.places[i] != 0 || m.places[i+n] != 0) {
 				break
 			}
 			ok, err := fits(i + n)
@@ -299,6 +312,8 @@ func (s *Store) copyMerge(m *merge, sums []uint32) error {
 		}
 		if n == 0 {
 			m.at = min(m.at, m.blocks[i])
+		} else if m.places[i] != 0 {
+			compressed = append(compressed, compressedBlock{c: m.into, block: m.blocks[i], sum: sums[i], version: m.ents[i].version, data: m.block(i)})
 		} else {
 			err := s.appendRun(m.into, run{kind: kindData, block: m.blocks[i], n: uint32(n), version: m.ents[i].version,
 				sums: sums[i : i+n], tags: m.tags.part(i, i+n), data: m.buf[i*blockBytes : (i+n)*blockBytes]})
@@ -308,8 +323,9 @@ func (s *Store) copyMerge(m *merge, sums []uint32) error {
 		}
 		i += max(n, 1)
 	}
+	err := s.appendCompressed(compressed)
 	m.staged = s.lsn
-	return nil
+	return err
 }
 
 // emptyLayer resets the source layer's blocks of the chunk to holes. These records follow the copies in

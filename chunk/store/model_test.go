@@ -27,7 +27,16 @@ type player struct {
 }
 
 func newPlayer(t testing.TB, seed uint64, s *Store) *player {
-	return &player{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), s: s, m: model{}, epoch: 1, encrypts: []int{0, 50, 100}[seed%3]}
+	return &player{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), s: s, m: model{}, epoch: 1, encrypts: []int{0, 50, 100}[seed%compressingSeed%3],
+		val: noisy * (seed / compressingSeed)}
+}
+
+// step lets time pass.
+func (p *player) step(d time.Duration) {
+	if p.now += d; p.seed >= compressingSeed {
+		hurryCompressor(p.s)
+	}
+	p.s.Step(p.now)
 }
 
 // values reserves n new values and returns the first.
@@ -132,8 +141,7 @@ func (p *player) play(n int) {
 		}
 		p.m = after
 		if p.rng.IntN(5) == 0 {
-			p.now += 300 * time.Millisecond
-			p.s.Step(p.now)
+			p.step(300 * time.Millisecond)
 		}
 	}
 }
@@ -202,7 +210,8 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 	if testing.Short() {
 		seeds = 8
 	}
-	for seed := range seeds {
+	compressed := 0
+	for _, seed := range bothSeeds(seeds) {
 		d := formatMem(t)
 		cfg := func(d disk.Disk) Config {
 			c := Config{Disk: d, BootID: testBoot}
@@ -238,6 +247,10 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 			if why := figures(p.s); why != "" {
 				t.Fatalf("seed %d: %s", seed, why)
 			}
+			compressed += int(min(p.s.saved, 1))
 		}
+	}
+	if compressed < int(seeds) {
+		t.Errorf("only %d rounds had compressed blocks", compressed)
 	}
 }

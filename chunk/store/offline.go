@@ -40,7 +40,8 @@ type OfflineState struct {
 	Sealed      map[ids.VolumeID]ids.Epoch // of all its volumes
 }
 
-// Located is the entry of a block and, for data, its byte offset on the disk.
+// Located is the entry of a block and, for data, its byte offset on the disk. If the entry has a Size, the bytes
+// there are for Decompress.
 type Located struct {
 	wire.Entry
 	Offset int64
@@ -216,7 +217,9 @@ func (s *Store) locateIn(c *chunk, first ids.Block, out []Located) error {
 		start := ids.Block(p.n * pageBlocks)
 		for b := max(first, start); b < min(first+ids.Block(len(out)), start+pageBlocks); b++ {
 			if e := p.at(uint32(b - start)); e.kind != kindHole && out[b-first].Kind == wire.EntryHole {
-				out[b-first] = Located{wire.Entry{Chunk: c.id, Layer: c.layer, Block: b, Version: e.version, Sum: e.sum, Kind: wire.EntryKind(e.kind), Tag: p.tag(uint32(b - start))}, offset(e.loc)}
+				at := p.place(uint32(b - start))
+				off, _ := s.onDisk(e.loc, at)
+				out[b-first] = Located{c.describe(b, &e, p.tag(uint32(b-start)), at), off}
 			}
 		}
 	}

@@ -12,7 +12,7 @@ const pageBlocks = 128
 // entry locates the newest record of a block.
 type entry struct {
 	version ids.Version
-	loc     uint64 // disk block of the data, or of the batch with the record; 0 if never written
+	loc     uint64 // disk block of the data (but see compressed.go), or of the batch with the record; 0 if never written
 	sum     uint32
 	kind    kind
 }
@@ -89,6 +89,7 @@ type page struct {
 	slots   *slots
 	extents *extents
 	tags    *[pageBlocks]wire.Tag // nil if no block is encrypted, and in a uniform page
+	places  *[pageBlocks]place    // likewise, if none is compressed
 	one     entry                 // never data
 
 	prev, next *page  // in index.evictable, if listed
@@ -104,7 +105,7 @@ type page struct {
 
 // The memory that the parts of a page take.
 const (
-	pageStructBytes = 112 // with its pointer in region.cached
+	pageStructBytes = 120 // with its pointer in region.cached
 	entryBytes      = 8 + 4 + 4 + 1
 	pageBytes       = pageBlocks * entryBytes
 	extentsBytes    = 640
@@ -122,6 +123,9 @@ func (p *page) size() int64 {
 	}
 	if p.tags != nil {
 		n += tagsBytes
+	}
+	if p.places != nil {
+		n += pageBlocks * placeBytes
 	}
 	return n
 }
@@ -153,6 +157,22 @@ func (p *page) setTag(i uint32, tag wire.Tag) {
 	}
 	if p.tags != nil {
 		p.tags[i] = tag
+	}
+}
+
+func (p *page) place(i uint32) place {
+	if p.places == nil {
+		return 0
+	}
+	return p.places[i]
+}
+
+func (p *page) setPlace(i uint32, at place) {
+	if p.places == nil && at != 0 {
+		p.places = new([pageBlocks]place)
+	}
+	if p.places != nil {
+		p.places[i] = at
 	}
 }
 
@@ -211,10 +231,10 @@ func (p *page) filled() (set blockSet, plain bool) {
 
 // pageChange is the part of a record that concerns one page.
 type pageChange struct {
-	entry             // of the first block, without its checksum
-	first, n   uint32 // the blocks, within the page
-	sums, tags []byte // as in the record
-	replaces   uint64 // for a copy, the location of its first block's original; otherwise 0
+	entry                     // of the first block, without its checksum
+	first, n           uint32 // the blocks, within the page
+	sums, tags, places []byte // as in the record
+	replaces           uint64 // for a copy, the location of its first block's original; otherwise 0
 }
 
 // marksPage reports whether the change makes its page uniform.
@@ -236,6 +256,13 @@ func (w *pageChange) tagAt(j uint32) wire.Tag {
 	return wire.Tag(w.tags[tagBytes*j:])
 }
 
+func (w *pageChange) placeAt(j uint32) place {
+	if w.places == nil {
+		return 0
+	}
+	return place(le.Uint32(w.places[placeBytes*j:]))
+}
+
 // changeAt returns the part of r from its block i to the end of that block's page. loc is as in
 // Store.index.
 func (r *record) changeAt(i uint32, loc uint64) pageChange {
@@ -247,6 +274,8 @@ func (r *record) changeAt(i uint32, loc uint64) pageChange {
 	}
 	if r.tagged() {
 		w.tags = r.payload[sumBytes*r.count+tagBytes*i:][:tagBytes*w.n]
+	} else if r.compressed() {
+		w.places = r.payload[sumBytes*r.count+placeBytes*i:][:placeBytes*w.n]
 	}
 	return w
 }
@@ -254,7 +283,7 @@ func (r *record) changeAt(i uint32, loc uint64) pageChange {
 // apply changes the entries of a page that is not a stub.
 func (p *page) apply(w *pageChange) {
 	if w.marksPage() {
-		p.slots, p.extents, p.tags, p.one = nil, nil, nil, w.entry
+		p.slots, p.extents, p.tags, p.places, p.one = nil, nil, nil, nil, w.entry
 		return
 	}
 	p.slots, p.extents = p.expanded(), nil
@@ -269,5 +298,6 @@ func (p *page) fill(w *pageChange) {
 		if p.slots.put(w.first+j, w.entryAt(j)); w.tags != nil || p.tags != nil {
 			p.setTag(w.first+j, w.tagAt(j))
 		}
+		p.setPlace(w.first+j, w.placeAt(j))
 	}
 }

@@ -107,7 +107,7 @@ func (s *Store) wantForChange(q *wire.Request) error {
 				s.idx.want(s.chunkOf(q.Volume, q.Chunk, e.Layer), e.Block, e.Blocks())
 			}
 		}
-	case q.Kind == wire.Zero:
+	case q.Kind == wire.Zero, q.Kind == wire.Write && s.needsRoomToGrow():
 		s.idx.want(c, q.Block, q.Count)
 	case q.Kind == wire.Write && c != nil:
 		s.idx.wantForWrite(c, q)

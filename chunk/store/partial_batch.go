@@ -16,7 +16,7 @@ const partialBytes = 256 << 10
 func (s *Store) keepPartial(out *outbox) bool {
 	g, b := s.group, &s.batch
 	d, ok := s.disk.(disk.PartialWriter)
-	if !ok || g == nil || len(s.queue) > 1 || len(g.heads) > 1 || len(g.buf) >= partialBytes || b.flags != 0 {
+	if !ok || g == nil || len(s.queue) > 1 || len(g.heads) > 1 || len(g.buf) >= partialBytes || b.flags != 0 || b.lsn == 0 {
 		return false
 	}
 	if len(g.waiting)+len(s.syncs)+len(s.waiting)+len(s.merges) > 0 || s.low() || s.habit.streak == flushStreak {

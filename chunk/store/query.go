@@ -101,7 +101,7 @@ func (x *index) pageAbove(c *chunk, i int, than ids.Version, scratch *page) (*pa
 	if c.pages[i].form == baseUniform {
 		e = c.baseAt(i).one()
 	}
-	if scratch.tags = nil; scratch.slots == nil {
+	if scratch.tags, scratch.places = nil, nil; scratch.slots == nil {
 		scratch.slots = new(slots)
 	}
 	for j := range uint32(pageBlocks) {

@@ -40,9 +40,17 @@ type read struct {
 	depth      []uint16  // per entry: 0 for layer, i for chain[i-1]; nil without a chain
 	fewDep     [4]uint16 // backing array of depth for a small read
 	failed     atomic.Pointer[error]
-	generation uint64   // of the chunk, for a frozen read
-	tags       *tags    // nil if none is encrypted; a pointer keeps the struct small
-	run        *runRead // for the usual read, which has only one run; kept for reuse
+	generation uint64       // of the chunk, for a frozen read
+	more       *readDetails // nil unless it may have encrypted or compressed blocks; a pointer keeps the struct small
+	run        *runRead     // for the usual read, which has only one run; kept for reuse
+}
+
+// readDetails has slices that are nil, or parallel to the entries of a read.
+type readDetails struct {
+	tags   tags
+	places places
+	stored []bool // the buffer has the block in its compressed form
+	decode int    // blocks that were compressed when they were read
 }
 
 // spareReads holds those that were answered from their data.
@@ -103,6 +111,7 @@ func (s *Store) lookupAgain(r *read, out *outbox) error {
 // if it needs an evicted page.
 func (s *Store) lookup(v *vol, r *read, out *outbox) error {
 	clear(r.ents)
+	r.more = nil
 	var long *longChain
 	var err error
 	if v != nil && isLong(r.flags, r.chain) {
@@ -127,10 +136,13 @@ func (s *Store) lookup(v *vol, r *read, out *outbox) error {
 	} else if err = s.resolve(v, r); err == nil && v != nil && v.tagged {
 		err = s.findTags(v, r)
 	}
+	if err == nil && s.saved > 0 {
+		err = s.findPlaces(v, r)
+	}
 	if err != nil {
 		return err
 	}
-	if r.tags != nil && r.flags&wire.FlagEntries == 0 && slices.ContainsFunc(*r.tags, func(t wire.Tag) bool { return t != wire.Tag{} }) {
+	if r.more != nil && r.flags&wire.FlagEntries == 0 && slices.ContainsFunc(r.more.tags, func(t wire.Tag) bool { return t != wire.Tag{} }) {
 		out.fail(r.c, wire.Read, r.id, status.Errorf(status.Permission, "chunk %d of volume %d is encrypted, but the read does not request tags", r.chunk, r.vol))
 		return nil
 	}
@@ -149,7 +161,7 @@ func (s *Store) lookup(v *vol, r *read, out *outbox) error {
 		if e.kind != kindData {
 			continue
 		}
-		if g := s.unwritten(e.loc); g != nil {
+		if g := s.unwritten(e.loc, r.place(i)); g != nil {
 			r.into, r.buf = false, nil // the reply comes after Submit has returned
 			g.waiting = append(g.waiting, r)
 			return nil
@@ -235,15 +247,15 @@ func (s *Store) findTags(v *vol, r *read) error {
 		}
 		found[i] = tag
 	}
-	r.tags = &found
+	r.more = &readDetails{tags: found}
 	return nil
 }
 
 func (r *read) tag(i int) wire.Tag {
-	if r.tags == nil {
+	if r.more == nil {
 		return wire.Tag{}
 	}
-	return (*r.tags)[i]
+	return r.more.tags.at(i)
 }
 
 // layerOf returns the layer entry i was found in.
@@ -264,13 +276,13 @@ func (s *Store) startRead(r *read, out *outbox) {
 	direct := s.cfg.Cache != nil || r.flags&wire.FlagDirect != 0 || r.attempt == knownBad
 	r.into, r.buf = false, buffers.Get(len(r.ents)*blockBytes)
 	runs := make([]diskRun, 0, len(r.few))
-	eachRun(r.ents, r.buf, func(i int, off int64, b []byte) bool {
+	eachRun(r.ents, r.buf, func(i int, b []byte) bool {
 		n := 0
 		if !asked {
-			n = r.fromMemory(i, off, b)
+			n = r.fromMemory(i, b)
 		}
 		if n < len(b) {
-			runs = append(runs, diskRun{off + int64(n), b[n:], s.segOf(r.ents[i].loc)})
+			runs = r.appendRuns(runs, i+n/blockBytes, b[n:])
 		}
 		return true
 	})
@@ -290,7 +302,7 @@ func (r *read) submit(ops []*disk.Op) {
 
 // readInto completes a read in the caller's buffer if its data is in memory and intact.
 func (s *Store) readInto(r *read, out *outbox) bool {
-	ok := eachRun(r.ents, r.buf, func(i int, off int64, b []byte) bool { return r.fromMemory(i, off, b) == len(b) }) && r.firstWrong() < 0
+	ok := eachRun(r.ents, r.buf, func(i int, b []byte) bool { return r.fromMemory(i, b) == len(b) }) && r.firstWrong() < 0
 	if ok {
 		s.answerRead(r, -1, out)
 	}
@@ -345,11 +357,15 @@ func (s *Store) finishRead(r *read, fromDisk bool, out *outbox) {
 	s.answerRead(r, wrong, out)
 }
 
-// firstWrong returns the index of the first block that does not match its checksum, or -1.
+// firstWrong returns the index of the first block that does not match its checksum, or -1. It decodes the blocks up to it.
 func (r *read) firstWrong() int {
 	for i := range r.ents {
 		e, data := &r.ents[i], r.buf[i*blockBytes:(i+1)*blockBytes]
-		if e.kind == kindData && wire.SealedSum(r.vol, r.chunk, r.layerOf(i), r.block+ids.Block(i), e.version, data, r.tag(i)) != e.sum {
+		if r.more != nil && r.more.stored != nil && r.more.stored[i] {
+			if !r.compressedIntact(i, data) {
+				return i
+			}
+		} else if e.kind == kindData && wire.SealedSum(r.vol, r.chunk, r.layerOf(i), r.block+ids.Block(i), e.version, data, r.tag(i)) != e.sum {
 			return i
 		}
 	}
@@ -378,7 +394,9 @@ func (s *Store) answerRead(r *read, wrong int, out *outbox) {
 		}
 	}
 	if rep.Status == status.OK && r.flags&wire.FlagEntries != 0 {
-		r.withEntries(rep)
+		if r.withEntries(rep); r.flags&wire.FlagCompressed != 0 {
+			closeGaps(rep)
+		}
 	} else if r.flags&wire.FlagFrozen != 0 {
 		rep.Incarnation, rep.Count64 = s.incarnation, r.generation
 	}
@@ -399,6 +417,9 @@ func (r *read) withEntries(rep *wire.Reply) *wire.Reply {
 	rep.Entries = make([]wire.Entry, len(r.ents))
 	for i, e := range r.ents {
 		rep.Entries[i] = wire.Entry{Chunk: r.chunk, Layer: r.layerOf(i), Block: r.block + ids.Block(i), Version: e.version, Sum: e.sum, Kind: wire.EntryKind(e.kind), Tag: r.tag(i)}
+		if r.flags&wire.FlagCompressed != 0 {
+			rep.Entries[i].Size = r.place(i).units()
+		}
 	}
 	if r.flags&wire.FlagFrozen != 0 {
 		rep.Incarnation, rep.Count64 = r.c.s.incarnation, r.generation

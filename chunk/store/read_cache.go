@@ -8,14 +8,14 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// fromMemory fills the start of b, a run that begins with entry i and is stored at off. It returns the
+// fromMemory fills the start of b, a run that begins with entry i. It returns the
 // number of bytes.
-func (r *read) fromMemory(i int, off int64, b []byte) (n int) {
-	s := r.c.s
+func (r *read) fromMemory(i int, b []byte) (n int) {
+	s, loc := r.c.s, r.ents[i].loc
 	switch {
-	case r.flags&wire.FlagDirect != 0:
+	case r.flags&wire.FlagDirect != 0, isCompressed(loc) && (s.cfg.Cache == nil || r.flags&wire.FlagCompressed != 0):
 	case s.cfg.Cache == nil:
-		if s.now != nil && s.now.ReadNow(b, off) {
+		if s.now != nil && s.now.ReadNow(b, offset(loc)) {
 			n = len(b)
 		}
 	default:
@@ -28,7 +28,7 @@ func (r *read) fromMemory(i int, off int64, b []byte) (n int) {
 
 // offerToCache is called with verified data from the disk. Copies and checks of replicas do not count as use.
 func (r *read) offerToCache() {
-	if r.c.s.cfg.Cache == nil || r.flags&(wire.FlagRaw|wire.FlagDirect) != 0 {
+	if r.c.s.cfg.Cache == nil || r.flags&(wire.FlagRaw|wire.FlagDirect|wire.FlagCompressed) != 0 {
 		return
 	}
 	for i := range r.ents {

@@ -7,6 +7,7 @@ package store
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -16,43 +17,99 @@ import (
 
 // Limits of a disk read for several runs.
 const (
-	maxGapBytes  = 2 * blockBytes // between two runs
-	maxSpanBytes = 64 << 10
+	maxGapBytes       = 2 * blockBytes // between two runs
+	maxSpanBytes      = 64 << 10
+	maxCompressedSpan = 1 << 20
 )
 
-// diskRun is a part of a read that is contiguous on disk.
+// diskRun is a part of a read that is contiguous on disk: uncompressed blocks, or one that is compressed.
 type diskRun struct {
-	off int64
-	b   []byte
-	seg *segment
+	off   int64
+	b     []byte
+	seg   *segment
+	first int // its first entry
 }
 
 func (u diskRun) end() int64 { return u.off + int64(len(u.b)) }
 
+func (u diskRun) compressed() bool { return len(u.b) < blockBytes }
+
+// appendRuns appends the runs for b, a run of eachRun from entry i on. A compressed block is read into the start of its
+// part of b.
+func (s *Store) appendRuns(runs []diskRun, ents []entry, at places, i int, b []byte) []diskRun {
+	g := s.segOf(ents[i].loc)
+	if !isCompressed(ents[i].loc) {
+		return append(runs, diskRun{offset(ents[i].loc), b, g, i})
+	}
+	for ; len(b) > 0; i, b = i+1, b[blockBytes:] {
+		runs = append(runs, diskRun{offset(s.base(g)) + int64(at[i].offset()), b[:at[i].size()], g, i})
+	}
+	return runs
+}
+
+// span is the runs of one disk read, in ascending order.
+type span []diskRun
+
+// spans groups runs into disk reads. Compressed blocks that follow each other always share one. With nearby, so do
+// runs with a short gap.
+func spans(runs []diskRun, nearby bool) iter.Seq[span] {
+	return func(yield func(span) bool) {
+		if nearby || slices.ContainsFunc(runs, diskRun.compressed) {
+			slices.SortFunc(runs, func(a, b diskRun) int { return cmp.Compare(a.off, b.off) })
+		}
+		for n := 1; len(runs) > 0; runs, n = runs[n:], 1 {
+			for n < len(runs) && span(runs[:n]).takes(runs[n], nearby) {
+				n++
+			}
+			if !yield(runs[:n]) {
+				return
+			}
+		}
+	}
+}
+
+func (p span) takes(u diskRun, nearby bool) bool {
+	last := p[len(p)-1]
+	nearby = nearby && !u.seg.badSpan.Load() && u.off-last.end() <= maxGapBytes
+	switch {
+	case u.seg != last.seg:
+		return false
+	case u.compressed() && last.compressed(): // they are copied anyway
+		return u.off == last.end() || nearby && u.end()-p[0].off <= maxCompressedSpan
+	}
+	return nearby && u.end()-p[0].off <= maxSpanBytes
+}
+
+// whole returns the read for the span: that of its only run if this is aligned, or else one into a new buffer.
+func (p span) whole() diskRun {
+	if len(p) == 1 && !p[0].compressed() {
+		return p[0]
+	}
+	off, size := blob{p[0].off, uint32(p[len(p)-1].end() - p[0].off)}.aligned()
+	return diskRun{off: off, b: buffers.Get(size)}
+}
+
+// spread completes the runs from a result of whole that has been read.
+func (p span) spread(whole diskRun) {
+	if whole.seg != nil {
+		return
+	}
+	for _, u := range p {
+		copy(u.b, whole.b[u.off-whole.off:])
+	}
+	buffers.Put(whole.b)
+}
+
 // readRuns reads runs from the disk. Buffered reads have the kernel's readahead, and checks of the disk must read
 // only their own blocks, so neither are combined.
 func (r *read) readRuns(runs []diskRun, direct bool) {
-	if len(runs) == 1 {
+	if len(runs) == 1 && !runs[0].compressed() {
 		r.submit([]*disk.Op{r.runOp(r.run, runs[0], direct)})
 		return
 	}
-	combine := direct && r.flags&wire.FlagDirect == 0
-	if combine {
-		slices.SortFunc(runs, func(a, b diskRun) int { return cmp.Compare(a.off, b.off) })
-	}
 	ops := make([]*disk.Op, 0, len(r.few))
-	for len(runs) > 0 {
-		n := 1
-		for combine && n < len(runs) && !runs[0].seg.badSpan.Load() && runs[n].seg == runs[0].seg &&
-			runs[n].off-runs[n-1].end() <= maxGapBytes && runs[n].end()-runs[0].off <= maxSpanBytes {
-			n++
-		}
-		if n == 1 {
-			ops = append(ops, r.runOp(new(runRead), runs[0], direct))
-		} else {
-			ops = append(ops, r.spanOp(slices.Clone(runs[:n])))
-		}
-		runs = runs[n:]
+	for p := range spans(slices.Clone(runs), direct && r.flags&wire.FlagDirect == 0) {
+		ops = append(ops, r.spanOp(p, direct))
 	}
 	r.submit(ops)
 }
@@ -66,33 +123,29 @@ type runRead struct {
 // runOp makes op the read of one run. It is new, or else r.run.
 func (r *read) runOp(op *runRead, u diskRun, direct bool) *disk.Op {
 	done := op.Done
-	op.Op = disk.Op{Kind: disk.Read, Direct: direct, Prompt: r.flags&wire.FlagDirect == 0, Off: u.off, Bufs: op.bufs[:]}
+	op.Op = disk.Op{Kind: disk.Read, Direct: direct, Prompt: r.flags&wire.FlagDirect == 0 && !r.decodesMany(), Off: u.off, Bufs: op.bufs[:]}
 	if op.bufs[0], op.Done = u.b, done; done == nil {
 		op.Done = func(err error) { r.gotRun(op.Burst, err) }
 	}
 	return &op.Op
 }
 
-// spanOp returns one read for nearby runs, in ascending order. If it fails, they are read separately, because the
-// bad sector may lie between them.
-func (r *read) spanOp(runs []diskRun) *disk.Op {
-	from := runs[0].off
-	span := buffers.Get(int(runs[len(runs)-1].end() - from))
-	op := r.runOp(new(runRead), diskRun{off: from, b: span}, true)
+// spanOp returns the read of a span. If it fails, its runs are read without the gaps, where the bad sector may lie.
+func (r *read) spanOp(p span, direct bool) *disk.Op {
+	whole := p.whole()
+	op := r.runOp(new(runRead), whole, direct)
 	op.Done = func(err error) {
-		if err != nil {
-			runs[0].seg.badSpan.Store(true)
-			r.left.Add(int32(len(runs) - 1))
-			for _, u := range runs {
-				r.c.s.disk.Submit(r.runOp(new(runRead), u, true))
+		if err == nil {
+			p.spread(whole)
+		} else if parts := slices.Collect(spans(p, false)); len(parts) > 1 {
+			p[0].seg.badSpan.Store(true)
+			r.left.Add(int32(len(parts) - 1))
+			for _, part := range parts {
+				r.c.s.disk.Submit(r.spanOp(part, direct))
 			}
 			return
 		}
-		for _, u := range runs {
-			copy(u.b, span[u.off-from:])
-		}
-		buffers.Put(span)
-		r.gotRun(op.Burst, nil)
+		r.gotRun(op.Burst, err)
 	}
 	return op
 }

@@ -354,13 +354,10 @@ func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byt
 			if h.lsn <= c.from || s.dropped(v, ch, h.lsn) || s.vol(v).layerDropped(ids.LayerID(r.layer)) {
 				return nil
 			}
-			loc := h.at
-			if r.kind == kindData {
-				loc += uint64(1 + data)
-			} else {
+			if r.kind != kindData {
 				u.seg.markRecords++
 			}
-			return s.index(s.vol(v).chunk(ch, ids.LayerID(r.layer), true), r, loc, 0)
+			return s.index(s.vol(v).chunk(ch, ids.LayerID(r.layer), true), r, s.locationOf(h, r, data), 0)
 		case r.kind == kindVolume && !s.dropped(v, 0, h.lsn):
 			s.applyVolume(r)
 		case r.kind == kindLayers && !s.dropped(v, 0, h.lsn):
@@ -420,6 +417,7 @@ func (s *Store) adopt(c *recovery) {
 		v.intact = v.intact && !lost
 	}
 	s.free, s.unallocated, s.dead, s.pinned = nil, nil, nil, nil
+	s.compressor.backlog = s.live
 	for _, g := range s.segs {
 		g.written = g.tail
 		switch {

@@ -25,6 +25,7 @@ type region struct {
 	cached    []*page    // by number
 	deltas    []delta    // by block
 	tags      []wire.Tag // parallel to deltas, or nil if none is encrypted
+	places    places     // likewise, if none is compressed
 
 	blob    blob        // the stored pages
 	asOf    uint64      // the LSN at which they were merged
@@ -150,11 +151,14 @@ func (r *region) overlay(p *page, n uint32) {
 		j := uint32(r.deltas[k].block) % pageBlocks
 		p.slots.put(j, r.deltas[k].entry())
 		p.setTag(j, r.tag(k))
+		p.setPlace(j, r.places.at(k))
 	}
 }
 
 // deltaMemory returns the memory that the deltas take.
-func (r *region) deltaMemory() int64 { return int64(cap(r.deltas)*deltaBytes + cap(r.tags)*tagBytes) }
+func (r *region) deltaMemory() int64 {
+	return int64(cap(r.deltas)*deltaBytes + cap(r.tags)*tagBytes + cap(r.places)*placeBytes)
+}
 
 // needsMerge reports whether a merge would save anything.
 func (r *region) needsMerge() bool { return len(r.deltas) > 0 }
@@ -211,8 +215,22 @@ func (x *index) put(r *region, i int, w *pageChange, unsettled blockSet) {
 				r.tags[lo+int(j)] = w.tagAt(j)
 			}
 		}
+		if w.places != nil || r.places != nil {
+			x.setPlaces(r, lo, w)
+		}
 	}
 	x.enqueue(r)
+}
+
+// setPlaces sets the places of a change's deltas, which begin at position k.
+func (x *index) setPlaces(r *region, k int, w *pageChange) {
+	if r.places == nil {
+		r.places = make([]place, len(r.deltas), cap(r.deltas))
+		x.deltaMemory += int64(cap(r.places) * placeBytes)
+	}
+	for j := range w.n {
+		r.places[k+int(j)] = w.placeAt(j)
+	}
 }
 
 // enqueue lists a region that needs a merge.
@@ -236,6 +254,9 @@ func (x *index) splice(r *region, lo, hi, n int, tagged bool) {
 	}
 	if r.tags != nil {
 		r.tags = resized(r.tags, lo, hi, n)
+	}
+	if r.places != nil {
+		r.places = resized(r.places, lo, hi, n)
 	}
 	r.deltas = resized(r.deltas, lo, hi, n)
 	x.deltaMemory += r.deltaMemory()

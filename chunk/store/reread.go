@@ -52,11 +52,21 @@ func (r *read) needsConfirming() bool { return r.flags&wire.FlagRaw != 0 && len(
 // repeat reads again after a wrong checksum, past the page cache, which keeps the result of a bad read.
 func (r *read) repeat() {
 	r.attempt, r.buf = repeated, buffers.Get(len(r.buf))
-	var ops []*disk.Op
-	eachRun(r.ents, r.buf, func(_ int, off int64, b []byte) bool {
-		ops = append(ops, readOp(r.c.s.disk, b, off, r.needsConfirming(), func(err error) { r.gotRun(nil, err) }))
+	var runs []diskRun
+	eachRun(r.ents, r.buf, func(i int, b []byte) bool {
+		runs = r.appendRuns(runs, i, b)
 		return true
 	})
+	var ops []*disk.Op
+	for p := range spans(runs, false) {
+		whole := p.whole()
+		ops = append(ops, readOp(r.c.s.disk, whole.b, whole.off, r.needsConfirming(), func(err error) {
+			if err == nil {
+				p.spread(whole)
+			}
+			r.gotRun(nil, err)
+		}))
+	}
 	r.submit(ops)
 }
 

@@ -1,8 +1,11 @@
 package store
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
-// This file paces merges, compaction and scrubs while guests commit. A commit waits for the copies
+// This file paces merges, compaction, compression and scrubs while guests commit. A commit waits for the copies
 // before it in the log, and its sync for the reads before it on the disk. So these work in small
 // windows, make each window durable before the next, and rest for a multiple of the time that it took.
 // The pace thus follows the speed and the load of the disk. Defragmentation is paced beside any requests.
@@ -16,9 +19,9 @@ const (
 
 // pacer paces one kind of background work.
 type pacer struct {
-	working bool // a paced window is not durable yet
-	brisk   bool // the rest is only as long as the window
-	slow    bool // the last window has earned more than maxRest
+	working bool          // a paced window is not durable yet
+	factor  time.Duration // replaces restFactor, unless it is 0
+	slow    bool          // the last window has earned more than maxRest
 	began   time.Duration
 	rests   deadline
 }
@@ -45,9 +48,7 @@ func (p *pacer) end(s *Store) {
 	}
 	s.readClock()
 	rest := max(s.time.now-p.began, 0)
-	if p.slow = rest*restFactor > maxRest; !p.brisk {
-		rest *= restFactor
-	}
+	p.slow, rest = rest*restFactor > maxRest, rest*cmp.Or(p.factor, restFactor)
 	p.working, p.rests = false, deadline(s.time.now+min(rest, maxRest))
 	s.wakeAt(time.Duration(p.rests))
 }

@@ -173,7 +173,8 @@ func (s *Store) valid(w *window, g *segment, at uint32) (h batchHead, b []byte, 
 // batchAt is valid for a block that has been read, or is nil.
 func (s *Store) batchAt(b []byte, g *segment, at uint32) (batchHead, bool) {
 	h, ok := parseBatch(b)
-	return h, ok && h.mark == s.super.mark() && h.at == s.locate(g, at) && at+1+uint32(h.blocks) <= s.super.segBlocks
+	return h, ok && h.mark == s.super.mark() && h.at == s.locate(g, at) && at+1+uint32(h.blocks) <= s.super.segBlocks &&
+		(h.start == 0 || int64(h.start) == offset(at+1))
 }
 
 // zeros is the content of unused blocks.
@@ -344,7 +345,7 @@ func (s *Store) intactData(w *window, g *segment, at uint32, b []byte, h *batchH
 	head := slices.Clone(b) // the window's buffer will be overwritten
 	ok := true
 	err := eachRecord(head, h, func(r *record, data uint32) error {
-		if r.kind != kindData || r.flags&flagBad != 0 {
+		if !r.coversDisk() || r.flags&flagBad != 0 {
 			return nil
 		}
 		for i := range r.count {

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"sync/atomic"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -10,7 +11,8 @@ import (
 type scattered struct {
 	ents    []entry // only data entries are read
 	tags    tags    // one per entry
-	buf     []byte  // one block per entry
+	places  places  // one per entry
+	buf     []byte  // one block per entry, as it is stored
 	unread  []bool  // one per entry: its read has failed, whatever buf holds
 	failed  atomic.Bool
 	reading bool
@@ -27,13 +29,18 @@ func (w *scattered) read(s *Store, out *outbox, then func()) {
 	var ops []*disk.Op
 	var ended atomic.Int32
 	w.unread = make([]bool, len(w.ents))
-	eachRun(w.ents, w.buf, func(first int, off int64, b []byte) bool {
-		ops = append(ops, &disk.Op{Kind: disk.Read, Direct: s.cfg.Cache != nil, Off: off, Bufs: [][]byte{b}, Done: func(err error) {
-			if err != nil {
-				w.failed.Store(true)
-				for i := range len(b) / blockBytes {
-					w.unread[first+i] = true
-				}
+	var runs []diskRun
+	eachRun(w.ents, w.buf, func(i int, b []byte) bool {
+		runs = s.appendRuns(runs, w.ents, w.places, i, b)
+		return true
+	})
+	for p := range spans(runs, false) {
+		whole := p.whole()
+		ops = append(ops, &disk.Op{Kind: disk.Read, Direct: s.cfg.Cache != nil, Off: whole.off, Bufs: [][]byte{whole.b}, Done: func(err error) {
+			if err == nil {
+				p.spread(whole)
+			} else {
+				w.fail(p)
 			}
 			if n := int(ended.Add(1)); n == len(ops) {
 				then()
@@ -41,13 +48,37 @@ func (w *scattered) read(s *Store, out *outbox, then func()) {
 				s.disk.Submit(ops[next])
 			}
 		}})
-		return true
-	})
+	}
 	w.reading = true
 	s.reading++
 	w.pin(s, 1)
 	w.failed.Store(false)
 	out.ops = append(out.ops, ops[:min(len(ops), scatteredReads)]...)
+}
+
+// fail notes that the read of a span has failed.
+func (w *scattered) fail(p span) {
+	w.failed.Store(true)
+	for _, u := range p {
+		for i := range max(len(u.b)/blockBytes, 1) {
+			w.unread[u.first+i] = true
+		}
+	}
+}
+
+// block returns the data of entry i, as it is stored.
+func (w *scattered) block(i int) []byte {
+	return w.buf[i*blockBytes:][:cmp.Or(w.places.at(i).size(), blockBytes)]
+}
+
+// unwritten reports whether some of the data is not on the disk yet.
+func (w *scattered) unwritten(s *Store) bool {
+	for i, e := range w.ents {
+		if e.kind == kindData && s.unwritten(e.loc, w.places.at(i)) != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // finish unpins the segments after the read. The caller must hold s.mu.
@@ -65,9 +96,9 @@ func (w *scattered) pin(s *Store, n int32) {
 	}
 }
 
-// eachRun calls f for each run of data blocks that are contiguous on disk, with the index of its first
+// eachRun calls f for each run of data blocks that have consecutive locations, with the index of its first
 // entry and its part of buf, until f returns false.
-func eachRun(ents []entry, buf []byte, f func(i int, off int64, b []byte) bool) bool {
+func eachRun(ents []entry, buf []byte, f func(i int, b []byte) bool) bool {
 	for i := 0; i < len(ents); {
 		if ents[i].kind != kindData {
 			i++
@@ -77,7 +108,7 @@ func eachRun(ents []entry, buf []byte, f func(i int, off int64, b []byte) bool) 
 		for i+n < len(ents) && ents[i+n].kind == kindData && ents[i+n].loc == ents[i].loc+uint64(n) {
 			n++
 		}
-		if !f(i, offset(ents[i].loc), buf[i*blockBytes:(i+n)*blockBytes]) {
+		if !f(i, buf[i*blockBytes:(i+n)*blockBytes]) {
 			return false
 		}
 		i += n

@@ -319,7 +319,7 @@ func (c *scrubber) verifyWindow(s *Store, w scrubWindow) error {
 			return nil
 		}
 		verified := c.Blocks
-		if err := c.blocks(s, b, &h, pos, w.once); err == errUnconfirmed {
+		if err := c.blocks(s, b, &h, w.once); err == errUnconfirmed {
 			c.at, c.least, c.doubts, c.Blocks = c.at+pos, 1+uint32(h.blocks), true, verified
 			return nil
 		} else if err != nil {
@@ -334,14 +334,13 @@ func (c *scrubber) verifyWindow(s *Store, w scrubWindow) error {
 
 // batch parses the batch at pos in the window, and reports whether it belongs to this segment.
 func (c *scrubber) batch(s *Store, b []byte, pos uint32) (batchHead, bool) {
-	h, ok := parseBatch(b)
-	return h, ok && h.mark == s.super.mark() && h.gen == c.gen && h.at == s.locate(c.seg, c.at+pos) && h.lsn > c.lsn
+	h, ok := s.batchAt(b, c.seg, c.at+pos)
+	return h, ok && h.gen == c.gen && h.lsn > c.lsn
 }
 
 // blocks verifies the data of a batch against its checksums.
-func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32, once bool) error {
-	first := s.locate(c.seg, c.at+pos+1)
-	return eachRecord(b, h, func(r *record, data uint32) error {
+func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, once bool) error {
+	return s.eachLogged(b, h, func(r *logged) error {
 		if r.kind != kindData && r.kind != kindPoison {
 			return nil
 		}
@@ -351,8 +350,8 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32, once boo
 				c.note(s, k, entry{version: ids.Version(r.version), loc: h.at, kind: kindPoison})
 				continue
 			}
-			if r.holds(i, b[(1+data+i)*blockBytes:(2+data+i)*blockBytes]) {
-				if c.Blocks++; len(s.bad.known) > 0 && s.bad.known[k].loc == first+uint64(data+i) {
+			if r.intact(i) {
+				if c.Blocks++; len(s.bad.known) > 0 && s.bad.known[k].loc == r.loc+uint64(i) {
 					s.bad.forget(k)
 				}
 				continue
@@ -360,7 +359,7 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32, once boo
 			if once {
 				return errUnconfirmed
 			}
-			c.note(s, k, entry{ids.Version(r.version), first + uint64(data+i), r.sum(i), kindData})
+			c.note(s, k, entry{ids.Version(r.version), r.loc + uint64(i), r.sum(i), kindData})
 		}
 		return nil
 	})

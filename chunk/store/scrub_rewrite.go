@@ -19,15 +19,16 @@ import (
 // otherwise the next Open would take the block for a hole. A later pass finishes the rewrite, once the
 // block can be read or has been repaired.
 type rewrite struct {
-	seg     *segment
-	gen     uint64
-	first   uint64 // first disk block of the damaged batch
-	end     uint64 // first disk block after it
-	gap     gap
-	window  scrubWindow // [first, end)
-	chunks  []*chunk
-	page    uint32 // number of the next page of chunks[0]
-	starved int    // steps without free space
+	seg        *segment
+	gen        uint64
+	first      uint64 // first disk block of the damaged batch
+	end        uint64 // first disk block after it
+	gap        gap
+	window     scrubWindow // [first, end)
+	chunks     []*chunk
+	page       uint32            // number of the next page of chunks[0]
+	compressed []compressedBlock // of the current page, to be appended together
+	starved    int               // steps without free space
 }
 
 const (
@@ -54,6 +55,7 @@ func (c *scrubber) lost(s *Store, w scrubWindow) {
 	c.at += n
 	if next == 0 && c.at < g.tail { // the gap continues in the next window, which determines its end
 		lost.to = 0
+		c.at-- // a compressed block may begin in the last disk block
 	}
 	if lost.to > 0 && lost.to < lost.from {
 		return // no LSN is missing, so these blocks were never a batch
@@ -154,14 +156,14 @@ func (r *rewrite) rewritePage(s *Store, ch *chunk, at int) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	in := func(e entry) bool { return e.loc >= r.first && e.loc < r.end }
+	r.compressed = nil
 	for i := uint32(0); i < pageBlocks; {
 		e := p.at(i)
 		m := uint32(1)
 		for i+m < pageBlocks && e.kind != kindData && p.at(i+m) == e {
 			m++
 		}
-		if !in(e) {
+		if first, end := s.diskBlocks(e.loc, p.place(i)); first < r.first || end > r.end {
 			i += m
 			continue
 		}
@@ -172,17 +174,20 @@ func (r *rewrite) rewritePage(s *Store, ch *chunk, at int) (bool, error) {
 		if !s.roomFor(need, reserveCopies) {
 			return false, nil
 		}
-		if err := r.append(s, ch, ids.Block(p.n*pageBlocks+i), m, e); err != nil {
+		if err := r.append(s, ch, ids.Block(p.n*pageBlocks+i), m, e, p.place(i)); err != nil {
 			return false, err
 		}
 		i += m
 	}
-	return true, nil
+	if need := logBlocks(r.compressed); need > 0 && !s.roomFor(need, reserveCopies) {
+		return false, nil
+	}
+	return true, s.appendCompressed(r.compressed)
 }
 
 // append appends a run of identical marks, or one data block. A block whose data is corrupt too
 // stays unreadable and is recorded as bad.
-func (r *rewrite) append(s *Store, ch *chunk, b ids.Block, n uint32, e entry) error {
+func (r *rewrite) append(s *Store, ch *chunk, b ids.Block, n uint32, e entry, at place) error {
 	if e.kind != kindData {
 		return s.appendRun(ch, run{kind: e.kind, block: b, n: n, version: e.version})
 	}
@@ -190,24 +195,18 @@ func (r *rewrite) append(s *Store, ch *chunk, b ids.Block, n uint32, e entry) er
 	if err != nil {
 		return err
 	}
-	d := r.window.data[(e.loc-r.first)*blockBytes : (e.loc-r.first+1)*blockBytes]
-	w := run{kind: kindData, block: b, n: 1, version: e.version, sums: []uint32{e.sum}, tags: tagsIf(tag), data: d}
-	if ch.holds(b, &e, tag, d) {
-		return s.appendRun(ch, w)
+	off, size := s.onDisk(e.loc, at)
+	d, flags := r.window.data[off-offset(r.first):][:size], uint8(0)
+	if !ch.holds(b, &e, tag, at, d) {
+		s.scrub.note(s, badKey{ch.v.id, ch.id, ch.layer, b}, e) // the entry of the copy replaces it
+		if flags = flagBad; s.touches(e.loc, at, r.window.unreadable) {
+			s.scrub.partial = r.gap.from
+			return nil
+		}
 	}
-	k := badKey{ch.v.id, ch.id, ch.layer, b}
-	if slices.Contains(r.window.unreadable, e.loc) {
-		s.scrub.partial = r.gap.from
-		s.scrub.note(s, k, e)
+	if isCompressed(e.loc) {
+		r.compressed = append(r.compressed, compressedBlock{c: ch, block: b, sum: e.sum, version: e.version, data: d, flags: flags})
 		return nil
 	}
-	w.flags = flagBad
-	if err := s.appendRun(ch, w); err != nil {
-		return err
-	}
-	now, err := s.idx.get(ch, b)
-	if err == nil {
-		s.scrub.note(s, k, now)
-	}
-	return err
+	return s.appendRun(ch, run{kind: kindData, flags: flags, block: b, n: 1, version: e.version, sums: []uint32{e.sum}, tags: tagsIf(tag), data: d})
 }

@@ -29,7 +29,7 @@ const (
 	segIndex // part of the index area
 )
 
-// segment is one fixed-size part of the log. 0 ≤ written ≤ tail ≤ segBlocks. live (≤ tail)
+// segment is one fixed-size part of the log. 0 ≤ written ≤ tail ≤ segBlocks. live
 // counts its live data blocks. marks counts the blocks whose newest record is a tombstone, hole or
 // poison mark in this segment.
 type segment struct {
@@ -41,7 +41,10 @@ type segment struct {
 	tail    uint32 // blocks assigned to batches
 	written uint32 // blocks written to the disk
 	live    uint32
-	bitmap  []uint64 // of the blocks in live; may be nil if there are none
+	saved   uint32   // bytes, by the compressed blocks in live
+	untried uint32   // at least the blocks in live that the compressor has yet to try
+	numbers uint32   // compressed blocks, while it is open
+	bitmap  []uint64 // of the blocks in live: a bit for each disk block, then one for each number; nil or short for zeros
 	starts  []uint16 // of some batches, ascending; nil if an earlier opening wrote the segment
 	marks   uint64
 	// markRecords is the number of records that originally held those marks.
@@ -58,9 +61,9 @@ type segment struct {
 	junk     bool         // during recovery: stale, and no batch of this store was found in it
 }
 
-// segOf returns the segment that holds a block of the disk.
+// segOf returns the segment of a location.
 func (s *Store) segOf(loc uint64) *segment {
-	return (*s.segTable.Load())[(loc-logStart)/uint64(s.super.segBlocks)]
+	return (*s.segTable.Load())[(inSegment(loc)-logStart)/uint64(s.super.segBlocks)]
 }
 
 // base returns the first block of a segment.
@@ -147,7 +150,7 @@ func (s *Store) discard(gone []*segment, out *outbox) {
 // blocks that were written before. They displace new ones only up to the size of the live data, so that
 // deleted data does not linger in an empty store.
 func (s *Store) restockWith(g *segment) (surplus *segment) {
-	if last := len(s.free) - 1; last+1 >= s.stock() {
+	if last := len(s.free) - 1; last+1 >= max(s.neededStock(), s.savedStock()+1) { // that counts g as allocated
 		used := slices.IndexFunc(s.free, func(f *segment) bool { return !f.used })
 		if used < 0 || uint64(used+1)*uint64(s.super.segBlocks) > s.live {
 			return g
@@ -162,6 +165,7 @@ func (s *Store) restockWith(g *segment) (surplus *segment) {
 // freed marks a segment as free and appends it to list.
 func (s *Store) freed(g *segment, list *[]*segment) {
 	g.state, g.gen, g.tail, g.written, g.bitmap, g.starts, g.used = segFree, 0, 0, 0, nil, nil, false
+	g.untried, g.numbers = 0, 0
 	g.badSpan.Store(false)
 	*list = append(*list, g)
 	s.compact.blocked = false

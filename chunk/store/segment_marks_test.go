@@ -11,8 +11,8 @@ func TestSegmentWithTombstonesOf16TiBIsNotFreed(t *testing.T) {
 	g := s.segs[0]
 	g.state, g.marks = segClosed, math.MaxUint32
 	e := entry{loc: s.base(g), kind: kindZero}
-	s.count(e, 2)
-	s.uncount(e)
+	s.count(&pageChange{entry: e, n: 2})
+	s.uncount(e, 0)
 	if len(s.dead) > 0 || !g.movable() {
 		t.Errorf("the segment counts as empty, with %d tombstones", g.marks)
 	}

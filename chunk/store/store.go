@@ -3,7 +3,7 @@
 // log.
 //
 // A [Store] implements the requests of proto/wire on a disk.Disk: fencing by epoch, the rule that
-// the highest version of a block wins, flushes, recovery and compaction. It has no goroutines,
+// the highest version of a block wins, flushes, recovery, compaction and compression. It has no goroutines,
 // sockets or clock of its own. The caller drives it with [Store.Submit] and [Store.Step]. It knows
 // nothing about other replicas, and never retries a write or a sync.
 //
@@ -81,7 +81,12 @@ type Usage struct {
 	CapacityBytes uint64 // available for guest data
 	UsedBytes     uint64 // disk space of the log's segments in use
 	LiveBytes     uint64 // live guest data
-	RoomBytes     uint64 // available for new blocks; overwrites need none
+	OccupiedBytes uint64 // what that counts against the capacity; see occupied.go
+	BacklogBytes  uint64 // the part of LiveBytes that the compressor has not tried yet
+	HeldBytes     uint64 // see HoldBack
+	SpareBytes    uint64 // room that a thin store has gained by compression, and has allocated already
+	Overcommitted bool   // the data might not fit uncompressed, so that overwrites can need room
+	RoomBytes     uint64 // available for new blocks that do not compress
 	RoomByMemory  bool   // RoomBytes is what LimitMemory allows
 	TableFull     bool   // volumes that are new to the store are refused
 	NoSpace       bool   // an underlying file system is full
@@ -92,7 +97,7 @@ type Usage struct {
 	Segments, FreeSegments int
 	DebtBytes              uint64 // dead data in closed segments, which compaction could free
 	LogBytes               uint64 // written to the log since Open: data, copies and records
-	CopiedBytes            uint64 // the part of LogBytes written by compaction and defragmentation; see WriteAmplification
+	CopiedBytes            uint64 // the part of LogBytes written by compaction, defragmentation and compression; see WriteAmplification
 	ChecksumErrors         uint64 // blocks that failed verification since Open
 	IndexBytes             uint64 // index pages and deltas in memory
 	DirectoryBytes         uint64 // the part of the index that cannot leave memory
@@ -161,6 +166,8 @@ type Store struct {
 	idx         index
 	resolved    resolvedPages
 	live        uint64 // data blocks
+	saved       uint64 // bytes, by the compressed blocks that count
+	held, below uint64 // blocks; see HoldBack and SetRoomBelow
 	capacity    uint64 // blocks; see capacity.go
 	level       Fill
 	limit       knownLimit
@@ -217,8 +224,9 @@ type Store struct {
 	leaving      []*chunk   // dropped, but still counted in the index
 	forgetting   bool       // forget is waiting for index pages
 	merges       []*merge   // ≤ maxMerges; the first is in progress
-	reading      int        // scattered reads in flight
+	reading      int        // scattered reads and the compressor's, in flight
 	compact      compaction
+	compressor   compressor
 	scrub        scrubber
 	checkAt      time.Duration // when CheckDisk reads next
 	checking     bool          // its read is in flight
@@ -305,7 +313,7 @@ func newStore(cfg Config, p super) *Store {
 		s.unallocated = append(s.unallocated, g)
 	}
 	s.setSegments(s.segs)
-	s.compact.s = s
+	s.compact.s, s.compressor.s, s.below = s, s, unknownRoom
 	s.setCapacity()
 	return s
 }
@@ -368,8 +376,9 @@ func (s *Store) Usage() Usage {
 	u := Usage{CapacityBytes: s.capacity * blockBytes, LiveBytes: s.live * blockBytes, State: "ok", Note: s.note}
 	u.TableFull = !s.tableMayGrow(headForVolumes)
 	s.reservePages()
+	u.OccupiedBytes, u.HeldBytes, u.SpareBytes, u.Overcommitted = s.occupied()*blockBytes, s.held*blockBytes, s.spare()*blockBytes, s.overcommitted()
 	if s.room() == wire.RoomNew {
-		u.RoomBytes = (s.dataLimit() - s.overwriteReserve() - s.live) * blockBytes
+		u.RoomBytes = s.unoccupied() * blockBytes
 	}
 	if left := s.idx.directoryRoom(); left == 0 || left < u.RoomBytes {
 		u.RoomBytes, u.RoomByMemory = left, true
@@ -383,6 +392,7 @@ func (s *Store) Usage() Usage {
 	for _, g := range s.segs {
 		if g.state != segFree && g.state != segIndex {
 			u.UsedBytes += uint64(g.tail) * blockBytes
+			u.BacklogBytes += uint64(min(g.untried, g.live)) * blockBytes
 		}
 		if g.state == segClosed {
 			u.DebtBytes += uint64(g.tail-min(g.tail, g.weight())) * blockBytes
@@ -392,8 +402,8 @@ func (s *Store) Usage() Usage {
 	u.IndexBytes, u.IndexMisses = uint64(s.idx.memory()), s.idx.misses
 	u.IndexDiskBytes, u.IndexWrittenBytes = s.areaBytes(), s.area.bytes
 	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.checkpointLag(), 0))
-	u.NoSpace, u.Failed = s.starved, s.failed != nil
-	if s.starved {
+	u.NoSpace, u.Failed = s.starved && (u.SpareBytes == 0 || u.RoomBytes == 0), s.failed != nil
+	if u.NoSpace {
 		u.State = NoRoom + ": the file system under the store is full"
 	}
 	if s.failed != nil {
@@ -447,7 +457,7 @@ func (s *Store) Step(now time.Duration) {
 func (s *Store) Resting() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.queue) == 0 && len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && !s.ckpt.on && !s.scrub.Running &&
+	return len(s.queue) == 0 && len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && !s.ckpt.on && !s.scrub.Running && s.compressor.victim == nil &&
 		s.idx.unsettled == 0 && len(s.idx.rewrites) == 0 && len(s.idx.retries) == 0 && s.journal.dump == nil && !s.journal.renewing
 }
 
@@ -482,6 +492,7 @@ func (s *Store) step(now time.Duration, out *outbox) error {
 	if err := s.defrag.tick(s, out); err != nil {
 		return err
 	}
+	s.compressor.tick(out)
 	return s.compact.step(out, true)
 }
 

@@ -43,6 +43,9 @@ func (s *Store) settleDebts(out *outbox) error {
 			return err
 		}
 	}
+	if s.compressor.budget > 0 {
+		s.compressor.step(out)
+	}
 	s.idx.trim(trimSteps)
 	s.fair.beginRound(s.time.now)
 	if len(s.waiting) > 0 {
@@ -330,7 +333,7 @@ func appends(k wire.Kind) bool {
 func (s *Store) vol(id ids.VolumeID) *vol {
 	v := s.vols[id]
 	if v == nil {
-		v = &vol{id: id, intact: true, chunks: map[chunkKey]*chunk{}}
+		v = &vol{id: id, intact: true, excluded: s.compressor.excludes(id), chunks: map[chunkKey]*chunk{}}
 		s.vols[id] = v
 		s.volumesAdded.Add(1)
 	}
@@ -376,9 +379,9 @@ var (
 	errFull = status.Errorf(status.NoSpace, "the store is full: delete or trim data, or add a store")
 )
 
-// admits decides whether a change may be staged now. New blocks are rejected once the live blocks
+// admits decides whether a change may be staged now. New blocks are rejected once the occupied blocks
 // reach the capacity, or the reserve beyond it for writes already in flight. Everything else at
-// most waits for compaction.
+// most waits for compaction or compression.
 func (s *Store) admits(q *wire.Request) error {
 	blocks, reserve := uint32(len(q.Data)/blockBytes), reserveSystem
 	if blocks > 0 {
@@ -387,32 +390,38 @@ func (s *Store) admits(q *wire.Request) error {
 	if q.Kind == wire.Install {
 		blocks += uint32(coveredBlocks(q.Entries)/64) + 1
 	}
-	most := s.dataLimit()
-	if q.Flags&wire.FlagPlaced != 0 && s.live+uint64(blocks) > most {
+	most, occupied := s.dataLimit(), s.occupied()
+	if q.Flags&wire.FlagPlaced != 0 && occupied+uint64(blocks) > most {
 		most = s.lateLimit()
 	}
-	if blocks > 0 && s.live+uint64(blocks) > most {
-		if n := s.fresh(q); n > 0 && s.live+n > most {
+	if blocks > 0 && occupied+uint64(blocks) > most {
+		if n := s.fresh(q, s.overcommitted()); n > 0 && occupied+n > most {
 			return errFull
 		}
 	}
-	if blocks > 0 && q.Flags&wire.FlagPlaced == 0 && s.idx.directoryRoom() == 0 && s.fresh(q) > 0 {
+	if blocks > 0 && q.Flags&wire.FlagPlaced == 0 && s.idx.directoryRoom() == 0 && s.fresh(q, false) > 0 {
 		return errMemoryFull
 	}
 	changes := q.Kind == wire.Write || q.Kind == wire.Zero || q.Kind == wire.Install
 	if room := s.roomFor(blocks, reserve); !room && blocks > 0 && !s.spaceMayFree() {
 		return errStarved
-	} else if !room || s.stagedBytes() > maxStaged || changes && s.idx.full() {
+	} else if !room || s.stagedBytes() > maxStaged || changes && s.idx.full() || len(q.Data) > 0 && s.compressor.holdsWrites() {
+		return errWait
+	}
+	if q.Kind == wire.Install && !s.formatAdmits(q) {
 		return errWait
 	}
 	return nil
 }
 
-// fresh counts the live data blocks that q would add.
-func (s *Store) fresh(q *wire.Request) uint64 {
+// fresh counts the live data blocks that q would add. With growth, it includes the compressed ones that q would
+// replace, unless that is a repair.
+func (s *Store) fresh(q *wire.Request, growth bool) uint64 {
 	n := uint64(0)
 	count := func(layer ids.LayerID, b ids.Block) {
 		if c := s.chunkOf(q.Volume, q.Chunk, layer); c == nil || !s.idx.isData(c, b) {
+			n++
+		} else if e, _, _ := s.idx.peek(c, b); growth && isCompressed(e.loc) && q.Flags&wire.FlagRepair == 0 {
 			n++
 		}
 	}

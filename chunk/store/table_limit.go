@@ -58,7 +58,7 @@ func (s *Store) admitsLayers(v *vol, q *wire.Request) bool {
 // tableMayGrow reports whether a head is within a limit, and leaves room for the store's data.
 func (s *Store) tableMayGrow(sixteenths uint32) bool {
 	limit := s.dataLimit()
-	return s.headWithin(sixteenths) && (limit == s.capacity || s.live < limit)
+	return s.headWithin(sixteenths) && (limit == s.capacity || s.occupied() < limit)
 }
 
 // dataLimit returns how many live blocks the store takes. That is its capacity, unless the

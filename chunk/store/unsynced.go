@@ -62,18 +62,13 @@ func (s *Store) persistUnsynced(c *recovery) error {
 }
 
 // intactUnsynced reports whether b is the right content for a block of an unsynced batch.
-func (s *Store) intactUnsynced(c *recovery, loc uint64, b []byte) (intact bool) {
+func (s *Store) intactUnsynced(c *recovery, loc uint64, b []byte) bool {
 	u := &c.unsynced[slices.IndexFunc(c.unsynced, func(u unsynced) bool { return loc-u.batch.h.at < uint64(u.blocks) })]
 	if loc == u.batch.h.at {
 		h, ok := s.batchAt(b, u.seg, u.at)
 		return ok && h == u.batch.h
 	}
-	n := uint32(loc - u.batch.h.at - 1)
-	err := eachRecord(u.batch.b, &u.batch.h, func(r *record, data uint32) error {
-		intact = intact || r.kind == kindData && n-data < r.count && r.holds(n-data, b)
-		return nil
-	})
-	return intact && err == nil
+	return holdsDiskBlock(u.batch.b, &u.batch.h, uint32(loc-u.batch.h.at-1), b)
 }
 
 // endsWithChecksum reports whether one of the blocks before the log is intact.

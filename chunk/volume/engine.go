@@ -184,6 +184,7 @@ type Engine struct {
 	hand           *handOver // nil: no handover in progress
 	pace           qos.Pacer
 	heldCopies     []*transfer // transfers waiting for the pacer; bounded by the joins and backfills
+	copySaves      int         // bytes that compression saved for each block of the last run that was copied
 	refreshWaiters []*refreshWaiter
 	waitersCall    *MetaCall // the refresh request made for refreshWaiters in this step
 	lag            lagState

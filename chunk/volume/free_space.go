@@ -15,7 +15,7 @@ import (
 //  1. Every reply of a store reports which kinds of data it has space for (wire.Room).
 //  2. If all required replicas have space for new blocks, a write is sent at once.
 //  3. Otherwise the stores that are low on space are asked which of the blocks they already have.
-//     Existing blocks can be overwritten however full a store is.
+//     Existing blocks can be overwritten however full a store is, unless it reports them as compressed.
 //  4. If a store has no space for the write, the write waits while the replica moves (eviction.go).
 //     If it cannot move, the write fails with NoSpace. That is safe because it has no version yet and
 //     nothing was sent. If only one store lacks space, the write instead waits for at most
@@ -37,7 +37,7 @@ type space struct {
 
 // noteRoom records the free space that a reply reports.
 func (e *Engine) noteRoom(r *replica, rep *wire.Reply) {
-	w := rep.Room()
+	w := rep.Room().For(e.thick)
 	if w == wire.RoomUnknown {
 		return
 	}
@@ -89,7 +89,7 @@ func (e *Engine) findRoom(j *job) bool {
 	e.window.used[j.lane] += j.cost // so that no more writes rely on one report of space than may be in flight
 	top := e.layers.top
 	for _, r := range short {
-		q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagNoData, Chunk: j.c.id, Layer: top, Chain: e.layers.chain, Block: j.first, Count: j.count}
+		q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagNoData | wire.FlagCompressed, Chunk: j.c.id, Layer: top, Chain: e.layers.chain, Block: j.first, Count: j.count}
 		e.call(r, q, func(rep *wire.Reply) {
 			// A store that cannot answer, because its connection was lost or its layers have
 			// changed, is sent the write and will accept it.
@@ -120,7 +120,7 @@ func (e *Engine) needs(j *job, top ids.LayerID, es []wire.Entry) wire.Room {
 		switch {
 		case es[i].Kind == wire.EntryHole || es[i].Kind == wire.EntryZero:
 			return e.plenty()
-		case es[i].Layer != top || es[i].Kind == wire.EntryPoison:
+		case es[i].Layer != top || es[i].Kind == wire.EntryPoison || es[i].Size > 0:
 			need = wire.RoomShadow
 		}
 	}

@@ -4,6 +4,8 @@
 package volume
 
 import (
+	"slices"
+
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -14,7 +16,7 @@ func (e *Engine) Verify(ev *Replies) {
 	for _, rep := range ev.Replies {
 		// Data that is not pooled may be a client's buffer, which only the lock keeps from being reused. Frozen reads,
 		// which have an incarnation, may address another volume. Decryption checks encrypted blocks.
-		if rep.Pooled && rep.Incarnation == 0 && len(rep.Data) == len(rep.Entries)*ids.BlockSize && !tagged(rep.Entries) &&
+		if rep.Pooled && rep.Incarnation == 0 && len(rep.Data) == len(rep.Entries)*ids.BlockSize && !tagged(rep.Entries) && !compressed(rep.Entries) &&
 			blocksIntact(e.volume, rep.Entries, rep.Data) {
 			ev.intact = append(ev.intact, rep)
 		}
@@ -49,16 +51,30 @@ func entriesMatch(vol ids.VolumeID, q *wire.Request, es []wire.Entry, data []byt
 	for i := range es {
 		es[i].Chunk, es[i].Block = q.Chunk, q.Block+ids.Block(i)
 	}
-	return allInChain(q, es) && blocksIntact(vol, es, data)
+	return allInChain(q, es) && (q.Flags&wire.FlagCompressed != 0 || !compressed(es)) && blocksIntact(vol, es, data)
+}
+
+// compressed reports whether one of the entries is a compressed block.
+func compressed(es []wire.Entry) bool {
+	return slices.ContainsFunc(es, func(en wire.Entry) bool { return en.Size > 0 })
+}
+
+// replyBytes returns the length of the data of a read with these entries.
+func replyBytes(es []wire.Entry) (n int) {
+	for i := range es {
+		n += es[i].Bytes()
+	}
+	return wire.WholeBlocks(n)
 }
 
 // blocksIntact checks blocks against their entries, and clears those that have no data.
 func blocksIntact(vol ids.VolumeID, es []wire.Entry, data []byte) bool {
 	for i := range es {
-		en, b := &es[i], data[i*ids.BlockSize:(i+1)*ids.BlockSize]
-		switch en.Kind {
+		en := &es[i]
+		b := data[:en.Bytes()]
+		switch data = data[len(b):]; en.Kind {
 		case wire.EntryData:
-			if wire.SealedSum(vol, en.Chunk, en.Layer, en.Block, en.Version, b, en.Tag) != en.Sum {
+			if !en.Holds(vol, b) {
 				return false
 			}
 		case wire.EntryPoison:

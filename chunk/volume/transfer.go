@@ -15,6 +15,7 @@ import (
 // block that is bad at every source is installed as poison: it then returns an error on all
 // replicas until it is overwritten, instead of blocking the transfer forever. A source whose disk only
 // failed the read keeps its data, from which the poison is repaired later (scrub_repair.go).
+// Compressed blocks are copied as they are.
 // A fallback may know better than poison (unreadable_blocks.go).
 //
 //	0 ≤ active ≤ transferWindow
@@ -106,11 +107,11 @@ func runs(es []wire.Entry) (out [][]wire.Entry) {
 }
 
 // runCost returns the bytes that the pacer is charged for a run. One without data costs its entries, but
-// at least the block that it takes in the target's log.
-func runCost(run []wire.Entry) int {
+// at least the block that it takes in the target's log. One with data is expected to be compressed like the last.
+func (e *Engine) runCost(run []wire.Entry) int {
 	const entryBytes = 32
 	if run[0].Kind == wire.EntryData {
-		return len(run) * ids.BlockSize
+		return len(run) * (ids.BlockSize - e.copySaves)
 	}
 	return max(len(run)*entryBytes, ids.BlockSize)
 }
@@ -131,7 +132,7 @@ func (e *Engine) runTransfer(t *transfer) {
 			if run[0].Kind == wire.EntryData {
 				n = e.pace.Piece(e.now, n)
 			}
-			if !e.mayCopy(t, runCost(run[:n])) {
+			if !e.mayCopy(t, e.runCost(run[:n])) {
 				return
 			}
 			if n < len(run) {
@@ -179,6 +180,8 @@ func (e *Engine) fetch(t *transfer, run []wire.Entry, try int, awaited *failure)
 	q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagRaw, Chunk: first.Chunk, Layer: first.Layer, Block: first.Block, Count: uint32(n)}
 	if t.direct {
 		q.Flags |= wire.FlagDirect
+	} else if len(t.to) > 0 { // a check of a replica decodes its blocks
+		q.Flags |= wire.FlagCompressed
 	}
 	last := t.paced && (len(t.from) == 1 || s == t.rescue)
 	if last {
@@ -240,7 +243,7 @@ func (e *Engine) fetch(t *transfer, run []wire.Entry, try int, awaited *failure)
 // complete reports whether a source's reply contains every block, with a valid checksum and a
 // version no older than listed.
 func (e *Engine) complete(q *wire.Request, run []wire.Entry, rep *wire.Reply) bool {
-	if len(rep.Entries) != len(run) || len(rep.Data) != len(run)*ids.BlockSize || !e.replyMatches(q, rep) {
+	if len(rep.Entries) != len(run) || len(rep.Data) != replyBytes(rep.Entries) || !e.replyMatches(q, rep) {
 		return false
 	}
 	for i := range run {
@@ -255,17 +258,19 @@ func (e *Engine) complete(q *wire.Request, run []wire.Entry, rep *wire.Reply) bo
 // because the targets receive such writes directly.
 func (e *Engine) installRead(t *transfer, run []wire.Entry, rep *wire.Reply) {
 	es := make([]wire.Entry, 0, len(run))
-	data := bufferFor(rep)
-	for i, en := range rep.Entries {
-		if en.Version >= t.limit {
+	data, rest := bufferFor(rep), rep.Data
+	e.copySaves = ids.BlockSize - len(rest)/len(run)
+	for _, en := range rep.Entries {
+		block := rest[:en.Bytes()]
+		if rest = rest[len(block):]; en.Version >= t.limit {
 			continue
 		}
 		es = append(es, en)
 		if en.Kind == wire.EntryData {
-			data = append(data, rep.Data[i*ids.BlockSize:(i+1)*ids.BlockSize]...)
+			data = append(data, block...)
 		}
 	}
-	e.install(t, es, data)
+	e.install(t, es, wire.Padded(data))
 }
 
 // bufferFor returns an empty buffer to which blocks of a reply can be appended in order. It is the reply's

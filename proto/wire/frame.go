@@ -124,7 +124,7 @@ func appendEntries(dst []byte, es []Entry, tags bool) []byte {
 		dst = le.AppendUint32(dst, uint32(e.Layer))
 		dst = le.AppendUint32(dst, uint32(e.Block))
 		dst = le.AppendUint32(dst, e.Sum)
-		dst = le.AppendUint32(dst, uint32(e.Kind)|uint32(e.More)<<16)
+		dst = le.AppendUint32(dst, uint32(e.Kind)|uint32(e.Size)<<8|uint32(e.More)<<16)
 		if tags {
 			dst = append(dst, e.Tag[:]...)
 		}
@@ -260,10 +260,10 @@ func (q *Request) check(data int) error {
 		n := 0
 		for i := range q.Entries {
 			if q.Entries[i].Kind == EntryData {
-				n++
+				n += q.Entries[i].Bytes()
 			}
 		}
-		if data != n*ids.BlockSize {
+		if data != WholeBlocks(n) {
 			return bad("counts that do not match its data")
 		}
 	case Hello:
@@ -368,9 +368,9 @@ func decodeEntries(b []byte, size uint64) ([]Entry, error) {
 		p := b[uint64(i)*size:][:size]
 		es[i] = Entry{Chunk: ids.ChunkID(le.Uint64(p)), Version: ids.Version(le.Uint64(p[8:])),
 			Layer: ids.LayerID(le.Uint32(p[16:])), Block: ids.Block(le.Uint32(p[20:])),
-			Sum: le.Uint32(p[24:]), Kind: EntryKind(p[28]), More: le.Uint16(p[30:])}
+			Sum: le.Uint32(p[24:]), Kind: EntryKind(p[28]), Size: p[29], More: le.Uint16(p[30:])}
 		copy(es[i].Tag[:], p[entryBytes:])
-		if k := le.Uint32(p[28:]); p[29] != 0 || es[i].More > 0 && !es[i].Kind.ranges() {
+		if k := le.Uint32(p[28:]); !es[i].ValidSize() || es[i].More > 0 && !es[i].Kind.ranges() {
 			return nil, status.Errorf(status.Invalid, "invalid block state %d", k)
 		}
 	}

@@ -32,6 +32,12 @@
 // part:
 //
 //	sums (4 × n) | tags (16 × n) | entries ((32 + 16) × m) | chain or detail
+//
+// # Compressed blocks
+//
+// A block whose entry has a Size takes only that much of the data, which is padded to whole blocks at its end.
+// Such blocks exist only in clusters without release 1.2.0, and appear only in an Install and in the reply to a Read
+// with FlagCompressed.
 package wire
 
 import (
@@ -173,6 +179,9 @@ const (
 	FlagYielding = FlagMore
 	// FlagUnreadable marks a Corrupt reply to a Read that the disk has failed. The data may be intact.
 	FlagUnreadable = FlagRepair
+	// FlagCompressed makes a Read with FlagEntries return compressed blocks as they are stored. With FlagNoData,
+	// the entries have sizes only if the store has no room for those blocks to grow.
+	FlagCompressed = FlagRepair
 	// FlagDirect makes a Read bypass all caches, to show that the disk has the data.
 	FlagDirect = FlagIntact
 	// FlagDurable makes a Write or Zero also a Flush, with the durable version in Limit. The reply has the flag
@@ -232,7 +241,21 @@ const (
 	RoomShadow   Room = 2 << 12 // space for blocks that have data in some layer of the volume
 	RoomInPlace  Room = 3 << 12 // space for blocks that have data in the layer being written
 	RoomNoWrites Room = 4 << 12 // no space, not even for overwrites
+
+	// RoomThick is RoomShadow for a thick volume, and RoomInPlace for others.
+	RoomThick Room = 5 << 12
 )
+
+// For returns the level that applies to a volume.
+func (r Room) For(thick bool) Room {
+	switch {
+	case r != RoomThick:
+		return r
+	case thick:
+		return RoomShadow
+	}
+	return RoomInPlace
+}
 
 // Room returns the free space level of the store that sent the reply.
 func (r *Reply) Room() Room { return Room(r.Flags & FlagRoom) }
@@ -263,6 +286,7 @@ type Entry struct {
 	Sum     uint32 // SealedSum of an EntryData
 	Kind    EntryKind
 	Tag     Tag    // of an EntryData that is encrypted; zero: none
+	Size    uint8  // of an EntryData that is compressed, in CompressedUnit; zero: it is not
 	More    uint16 // following blocks with the same state; only for EntryZero and EntryHole (see FlagRanges)
 }
 

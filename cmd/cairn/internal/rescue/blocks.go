@@ -82,13 +82,31 @@ func fetch(blocks []block, buf []byte) {
 		if b.Kind != wire.EntryData {
 			continue
 		}
-		for i+1 < len(blocks) && blocks[i+1].Kind == wire.EntryData && blocks[i+1].on == b.on && blocks[i+1].Offset == blocks[i].Offset+ids.BlockSize {
+		for i+1 < len(blocks) && blocks[i+1].Kind == wire.EntryData && blocks[i+1].on == b.on && blocks[i+1].Offset == blocks[i].Offset+int64(blocks[i].Bytes()) &&
+			(blocks[i+1].Size == 0) == (b.Size == 0) {
 			i++
 		}
 		wg.Add(1)
-		b.on.Submit(&disk.Op{Kind: disk.Read, Direct: true, Off: b.Offset, Bufs: [][]byte{buf[from*ids.BlockSize : (i+1)*ids.BlockSize]}, Done: func(error) { wg.Done() }})
+		if to := buf[from*ids.BlockSize : (i+1)*ids.BlockSize]; b.Size == 0 {
+			b.on.Submit(&disk.Op{Kind: disk.Read, Direct: true, Off: b.Offset, Bufs: [][]byte{to}, Done: func(error) { wg.Done() }})
+		} else {
+			fetchCompressed(blocks[from:i+1], to, wg.Done)
+		}
 	}
 	wg.Wait()
+}
+
+// fetchCompressed reads and decodes compressed blocks that follow each other on one disk.
+func fetchCompressed(run []block, buf []byte, done func()) {
+	last := &run[len(run)-1]
+	start := run[0].Offset / disk.Align * disk.Align
+	read := disk.Aligned(wire.WholeBlocks(int(last.Offset-start) + last.Bytes()))
+	last.on.Submit(&disk.Op{Kind: disk.Read, Direct: true, Off: start, Bufs: [][]byte{read}, Done: func(error) {
+		for i := range run {
+			store.Decompress(buf[i*ids.BlockSize:][:ids.BlockSize], read[run[i].Offset-start:][:run[i].Bytes()])
+		}
+		done()
+	}})
 }
 
 // open verifies a block, and decrypts it in place.

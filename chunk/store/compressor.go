@@ -1,0 +1,322 @@
+package store
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// This file compresses older blocks in the background, one segment at a time:
+//
+//  1. Pick the oldest segment with blocks that have not been tried.
+//  2. Read a window of it. Without the lock, verify its live blocks, compress them, and decode and compare the result.
+//  3. Append those that have shrunk and are still live, with their versions and checksums. All others stay in place.
+//  4. After the last window, the segment counts as tried. Compaction frees it like any other.
+//
+// The untried blocks are the backlog. The compressor works only while that exceeds a quarter of the free space. So it
+// needs no clock, blocks that die young are never compressed, and neither is a store below a fifth full.
+//
+// Crash consistency: the copies are ordinary records, and the originals are freed only once those are durable. A
+// checkpoint saves which segments were tried; one that is tried again has fewer live blocks.
+
+const (
+	// compressorPace limits the blocks that are read for each tick.
+	compressorPace = 32 << 10
+	// The compressor rests for lazyRest times its work beside guests, while a quarter of the store is free.
+	lazyRest = 15
+	// In the last 1/closePart of the store, data grows only as the compressor makes room, but by at least 1/leastPart
+	// of what that examines. Otherwise a fast writer would find the store full before much was compressed.
+	closePart = 16
+	leastPart = 16
+)
+
+type compressor struct {
+	walk
+	volumes map[ids.VolumeID]bool // see Compress
+	gen     uint64                // of the victim
+	backlog uint64                // at least the untried blocks of the closed segments
+	bursts  bool                  // the backlog has not been worked off since it became too large
+	busy    bool                  // a window is being read or compressed
+	again   bool                  // the victim keeps blocks that have to be tried
+	budget  int                   // blocks that may be read before the next tick
+	pacer   pacer
+	ceiling uint64 // occupied blocks above which writes wait for the next window; 0 if none does
+	stalled bool   // there is no space for the next window
+
+	// These are the result of a window.
+	shrunk  []shrunk
+	out     []byte
+	skipped []ids.VolumeID
+	covered uint32
+}
+
+// shrunk is a block that the compressor has yet to append.
+type shrunk struct {
+	wire.Entry
+	volume ids.VolumeID
+	loc    uint64
+}
+
+// Compress names the volumes whose blocks may be compressed (true) or must not be (false). Others are not known yet,
+// and are not compressed. nil stops the compressor. The map must not change afterwards. Nothing is compressed
+// before ExcludeOldReleases, and no encrypted block ever is.
+func (s *Store) Compress(volumes map[ids.VolumeID]bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c, admitted := &s.compressor, false
+	c.volumes = volumes
+	for id, v := range s.vols {
+		if allowed, known := volumes[id]; known {
+			admitted, v.excluded = admitted || allowed && v.excluded, !allowed
+		}
+	}
+	if admitted {
+		for _, g := range s.segs {
+			g.untried = s.uncompressed(g)
+		}
+		c.backlog, c.again = s.live, true
+	}
+}
+
+// excludes reports whether a volume is known to be excluded.
+func (c *compressor) excludes(id ids.VolumeID) bool {
+	allowed, known := c.volumes[id]
+	return known && !allowed
+}
+
+// noteUntried counts the blocks of a change, in segment g, that the compressor has to try.
+func (s *Store) noteUntried(g *segment, v *vol, w *pageChange) {
+	if w.tags == nil && w.places == nil && !v.excluded && (w.replaces == 0 || s.segOf(w.replaces).untried > 0) {
+		g.untried += w.n
+	}
+}
+
+// closed adds a segment to the backlog.
+func (c *compressor) closed(g *segment) {
+	if c.backlog += uint64(g.untried); c.victim != nil {
+		c.setCeiling()
+	}
+}
+
+// free returns the room for new data, and the backlog that is no reason to compress.
+func (c *compressor) free() (free, tolerated uint64) {
+	s := c.s
+	if free = s.spare(); !s.starved {
+		free += s.below
+	}
+	free = min(free, s.unoccupied())
+	return free, max(free/4, (s.occupied()+free)/100)
+}
+
+// pick returns the oldest untried segment, or nil if the backlog is small enough.
+func (c *compressor) pick() (oldest *segment) {
+	s := c.s
+	_, tolerated := c.free()
+	if !c.bursts { // copies share segments with new blocks, which would otherwise be tried at once
+		tolerated += 2 * uint64(s.super.segBlocks)
+	}
+	if c.bursts = false; c.backlog <= tolerated {
+		return nil
+	}
+	c.backlog = 0
+	for _, g := range s.segs {
+		if g.state != segClosed {
+			continue
+		}
+		g.untried = min(g.untried, g.live)
+		c.backlog += uint64(g.untried)
+		if g.untried > 0 && g.written == g.tail && !g.retry.waits(s.stepped) && (oldest == nil || g.gen < oldest.gen) {
+			oldest = g
+		}
+	}
+	if c.bursts = c.backlog > tolerated && oldest != nil; !c.bursts {
+		return nil
+	}
+	return oldest
+}
+
+// tick grants the next budget.
+func (c *compressor) tick(out *outbox) {
+	c.budget = compressorPace
+	c.step(out)
+}
+
+// step reads the next window if it may.
+func (c *compressor) step(out *outbox) {
+	s := c.s
+	paced := s.cfg.Clock != nil && (s.defrag.quiet == 0 || s.guestsCommit()) && !c.holdsWrites()
+	if c.busy || c.budget <= 0 || s.written < c.staged || paced && !c.pacer.ready(s) {
+		return
+	}
+	if !c.seek() {
+		c.victim, c.ceiling, c.budget = nil, 0, 0
+	}
+	if c.victim == nil {
+		return
+	}
+	free := c.setCeiling()
+	if c.stalled = !s.roomFor(min(windowBlocks, s.super.segBlocks/2), reserveWrites); c.stalled {
+		return
+	}
+	most := uint32(windowBlocks)
+	if paced {
+		if c.pacer.factor = restFactor; free*3 > s.occupied() {
+			c.pacer.factor = lazyRest
+		}
+		c.pacer.begin(s)
+		most = smallWindow
+	}
+	buf, volumes := c.placeWindow(most, true), c.volumes
+	c.busy, c.budget = true, c.budget-len(buf)/blockBytes
+	c.victim.pins.Add(1)
+	s.reading++
+	out.ops = append(out.ops, readOp(s.disk, buf, offset(c.first()), false, func(err error) {
+		s.mu.Lock()
+		s.reading--
+		s.cond.Broadcast()
+		s.mu.Unlock()
+		if err != nil || s.cfg.Clock == nil {
+			c.windowRead(buf, volumes, err)
+			return
+		}
+		s.cfg.Clock.After(0, func() { c.windowRead(buf, volumes, nil) }) // guests' reads may be waiting for the disk's worker
+	}))
+}
+
+// seek moves to a segment that has blocks left to try, as far as the budget allows. It returns false if there is none.
+func (c *compressor) seek() bool {
+	s := c.s
+	for c.volumes != nil && s.super.format >= formatEras && !s.stopped() {
+		switch g := c.victim; {
+		case g == nil || g.state != segClosed || g.gen != c.gen:
+			if g = c.pick(); g == nil {
+				return false
+			}
+			c.begin(g)
+			c.gen, c.again = g.gen, false
+		case c.firstCounted() < g.tail:
+			return true
+		default:
+			if c.victim = nil; !c.again {
+				g.untried = 0
+			}
+			if c.budget -= len(s.segs) / 8; c.budget <= 0 { // for pick
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// setCeiling decides whether writes have to keep pace with the compressor, and returns the free space.
+func (c *compressor) setCeiling() uint64 {
+	free, tolerated := c.free()
+	occupied := c.s.occupied()
+	if c.backlog <= 2*tolerated+2*uint64(c.s.super.segBlocks) {
+		c.ceiling = 0
+	} else {
+		c.ceiling = max(cmp.Or(c.ceiling, occupied), (occupied+free)/closePart*(closePart-1))
+	}
+	return free
+}
+
+// holdsWrites reports whether writes have to wait for the next window.
+func (c *compressor) holdsWrites() bool {
+	return c.ceiling > 0 && !c.stalled && c.s.occupied() > c.ceiling
+}
+
+// windowRead compresses a window, and appends the result.
+func (c *compressor) windowRead(buf []byte, volumes map[ids.VolumeID]bool, readErr error) {
+	s, err := c.s, error(nil)
+	if c.shrunk, c.out, c.skipped = c.shrunk[:0], c.out[:0], c.skipped[:0]; readErr == nil {
+		c.covered, err = c.eachRecord(buf, func(r *logged) error {
+			c.try(r, volumes)
+			return nil
+		})
+	}
+	var out outbox
+	s.mu.Lock()
+	c.busy = false
+	c.victim.pins.Add(-1)
+	switch {
+	case s.stopped() || err != nil:
+	case readErr != nil: // a scrub finds out why
+		if c.victim.retry.failed(s.stepped); c.victim.retry.pause > lastPause {
+			c.victim.untried = 0
+		}
+		c.victim, c.ceiling, c.budget = nil, 0, 0
+	default:
+		err = c.finishWindow()
+	}
+	if err != nil {
+		s.fail(err, &out)
+	}
+	c.pacer.copied(s)
+	s.proceed(&out)
+	s.unlock(&out)
+}
+
+// try compresses the blocks of a record that counted when the window was placed. A block with a wrong checksum is left
+// to compaction and scrubs, which confirm it.
+func (c *compressor) try(r *logged, volumes map[ids.VolumeID]bool) {
+	id := ids.VolumeID(r.volume)
+	if r.kind != kindData || r.flags != 0 {
+		return
+	}
+	if !volumes[id] {
+		if !slices.Contains(c.skipped, id) {
+			c.skipped = append(c.skipped, id)
+		}
+		return
+	}
+	for i := range r.count {
+		loc, start := r.loc+uint64(i), len(c.out)
+		if c.dead[loc-c.first()] || looksRandom(r.part(i, 1)) || !r.intact(i) {
+			continue
+		}
+		if c.out = compress(c.out, r.part(i, 1)); len(c.out) > start {
+			e := r.entry(i)
+			e.Size = uint8((len(c.out) - start) / wire.CompressedUnit)
+			e.Stamp(id, c.out[start:])
+			c.shrunk = append(c.shrunk, shrunk{e, id, loc})
+		}
+	}
+}
+
+// finishWindow appends the blocks that are still live. Without space for them, the window is repeated.
+func (c *compressor) finishWindow() error {
+	s := c.s
+	for _, id := range c.skipped {
+		if v := s.vols[id]; c.volumes[id] {
+			c.again = true
+		} else if v != nil {
+			v.excluded = true
+		}
+	}
+	blocks, data := make([]compressedBlock, 0, len(c.shrunk)), c.out
+	for i := range c.shrunk {
+		e := &c.shrunk[i]
+		ch := s.chunkOf(e.volume, e.Chunk, e.Layer)
+		if c.again = c.again || !c.volumes[e.volume]; c.volumes[e.volume] && ch != nil && s.isLive(ch, e.Block, e.loc, 0) {
+			blocks = append(blocks, compressedBlock{c: ch, block: e.Block, sum: e.Sum, version: e.Version, data: data[:e.Bytes()], from: e.loc})
+		}
+		data = data[e.Bytes():]
+	}
+	need := logBlocks(blocks)
+	if need > 0 && !s.roomFor(need, reserveSystem) {
+		return nil
+	}
+	if c.ceiling > 0 {
+		least, gained := uint64(c.covered/leastPart+1), uint64(len(blocks))-min(uint64(need), uint64(len(blocks)))
+		c.ceiling = max(c.ceiling+least-min(least, gained), s.occupied()-min(s.occupied(), windowBlocks))
+	}
+	s.copied += uint64(need)
+	c.at += c.covered
+	err := s.appendCompressed(blocks)
+	if need > 0 {
+		c.staged = s.lsn
+	}
+	return err
+}
