@@ -156,7 +156,7 @@ func (c *compaction) end() {
 // weight estimates the cost of moving a segment's live content, in blocks. It is approximate,
 // because a partly overwritten tombstone takes several records.
 func (g *segment) weight() uint32 {
-	return g.occupied() + g.occupied()/60 + uint32(min(g.marks, 8*uint64(g.markRecords))/64) + 2
+	return g.occupied() + g.live/60 + uint32(min(g.marks, 8*uint64(g.markRecords))/64) + 2
 }
 
 // shortlist is the number of victims that one scan of all segments selects.

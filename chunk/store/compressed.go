@@ -22,8 +22,8 @@ const (
 
 	placeBytes  = 4
 	numberBytes = 4
-	// recordCharge covers the records of a compressed block, even if it shares none with its neighbours.
-	recordCharge = 64
+	// mostRecordBytes covers the records of a compressed block that shares none with its neighbours.
+	mostRecordBytes = 64
 )
 
 func isCompressed(loc uint64) bool { return loc >= compressedBit }
@@ -54,12 +54,13 @@ func (p place) units() uint8 { return uint8(p) }
 func (p place) size() int    { return int(p.units()) * wire.CompressedUnit }
 func (p place) end() int     { return p.offset() + p.size() }
 
-// saves returns how many bytes less than a whole block it is charged.
+// saves returns how many bytes less than a whole block it takes. The capacity allows for the other parts of records.
+// Checkpoints store sums of this, so it is part of the format.
 func (p place) saves() uint32 {
 	if p == 0 {
 		return 0
 	}
-	return uint32(blockBytes - p.size() - recordCharge)
+	return uint32(blockBytes - p.size() - sumBytes - placeBytes)
 }
 
 func (p place) valid() bool { return p.size() >= wire.MinCompressed && p.size() <= wire.MaxCompressed }
@@ -146,7 +147,7 @@ func (b *compressedBlock) follows(o *compressedBlock) bool {
 func logBlocks(blocks []compressedBlock) uint32 {
 	n := 0
 	for i := range blocks {
-		n += len(blocks[i].data) + recordCharge
+		n += len(blocks[i].data) + mostRecordBytes
 	}
 	return uint32(wire.WholeBlocks(n) / blockBytes)
 }

@@ -60,7 +60,7 @@ func (s *Store) room() wire.Room {
 		case s.outgrewDisk():
 			limit = min(limit, s.allocatedLimit())
 			reserve = min(reserve, limit/allocatedReserve)
-		case len(s.free) < s.neededStock():
+		case len(s.free) < s.neededStock() && (s.saved == 0 || occupied >= s.allocatedLimit()): // else compaction restores the stock
 			return wire.RoomInPlace
 		}
 	}
