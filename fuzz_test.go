@@ -36,6 +36,7 @@ var fuzzed = map[string]string{
 	"chunk/image FuzzTar":             "tar archives and their sparse maps",
 	"chunk/mount FuzzRecord":          "the record file of a store",
 	"chunk/store FuzzBatch":           "batches of the log and their records",
+	"chunk/store FuzzDecompress":      "compressed blocks",
 	"chunk/store FuzzJournal":         "pieces of the index's journal",
 	"chunk/store FuzzManifest":        "manifests of the index's checkpoints",
 	"chunk/store FuzzOpen":            "whole disks: heads, tables, roots, recovery and inspection",

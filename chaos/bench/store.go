@@ -22,6 +22,7 @@ type StoreConfig struct {
 	StoreBytes int64    // of the stores (4 GiB)
 	Overwrites int      // multiple of the capacity that the sustained load writes (10)
 	KillBytes  int64    // data in the store for the crash recovery test (10 GiB)
+	Sample     string   // a file or a directory with data to compress (DefaultSample)
 }
 
 // StoreFigure is one line of `cairn bench store`.
@@ -65,11 +66,13 @@ var storeGroups = []struct {
 	{"recovery", (*storeBench).recovery},
 	{"fill", (*storeBench).fillLevels},
 	{"memory", (*storeBench).memory},
+	{"compression", (*storeBench).compression},
 }
 
 // RunStore measures one file-backed store and the underlying raw disk in the same rounds.
 func RunStore(ctx context.Context, cfg StoreConfig) error {
 	cfg.StoreBytes, cfg.Overwrites, cfg.KillBytes = cmp.Or(cfg.StoreBytes, 4<<30), cmp.Or(cfg.Overwrites, 10), cmp.Or(cfg.KillBytes, 10<<30)
+	cfg.Sample = cmp.Or(cfg.Sample, DefaultSample)
 	if cfg.StoreBytes < 1<<30 || cfg.StoreBytes%(1<<20) != 0 {
 		return errors.New("the size of the store must be at least 1 GiB, and a multiple of 1 MiB")
 	}

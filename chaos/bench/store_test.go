@@ -20,10 +20,10 @@ func TestLongStoreFigures(t *testing.T) {
 	bin := testenv.Binary(t)
 	dir := t.TempDir()
 	var out, talk bytes.Buffer
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 6*time.Minute)
 	defer cancel()
 	cfg := StoreConfig{Bin: bin, Dir: dir, Out: &out, Talk: &talk, JSON: true, Rounds: 1, Each: 200 * time.Millisecond,
-		StoreBytes: 1 << 30, Overwrites: 1, KillBytes: 64 << 20}
+		StoreBytes: 1 << 30, Overwrites: 1, KillBytes: 64 << 20, Sample: bin}
 	if err := RunStore(ctx, cfg); err != nil {
 		t.Fatalf("%v\n%s", err, talk.String())
 	}
@@ -34,12 +34,13 @@ func TestLongStoreFigures(t *testing.T) {
 	want := []string{"4k random write, depth 32", "4k random write, depth 1", "4k write + flush, depth 32", "4k write + flush, depth 1",
 		"4k random read, warm, depth 32", "4k random read, warm, depth 1", "4k random read, cold, depth 32", "4k random read, cold, depth 1",
 		"index page", "1 MiB sequential write", "1 MiB sequential read", "write amplification", "IOPS when full", "longest write", "opening 64 MiB"}
-	want = slices.Concat(want, slices.Repeat([]string{"fill 75 %"}, 6), slices.Repeat([]string{"fill 85 %"}, 6), []string{"memory per TiB", "memory besides"})
+	want = slices.Concat(want, slices.Repeat([]string{"fill 75 %"}, 6), slices.Repeat([]string{"fill 85 %"}, 6), []string{"memory per TiB", "memory besides"},
+		slices.Repeat([]string{cfg.Sample}, 5), []string{"random data: compressor", "random data: raw bytes"})
 	if len(r.Figures) != len(want) {
 		t.Fatalf("%d figures, want %d: %s", len(r.Figures), len(want), out.String())
 	}
 	for i, f := range r.Figures {
-		difference := want[i] == "index page" // a difference of CPU times, which can be negative on a busy machine
+		difference := want[i] == "index page" || strings.Contains(f.Name, "CPU added") // a difference of CPU times, which can be negative on a busy machine
 		if !strings.HasPrefix(f.Name, want[i]) || f.Value <= 0 && !difference || f.Unit == "" {
 			t.Errorf("figure %d is %+v, want one of %q", i, f, want[i])
 		}

@@ -153,6 +153,34 @@ func (s *site) shrink() {
 	s.record("ab")
 }
 
+// compress adds blocks to the first chunk, and has the stores compress all that are in closed segments.
+func (s *site) compress(on string) {
+	for b := 1; b < 250; b++ {
+		s.write("ab", b, byte(b))
+	}
+	for _, name := range on {
+		st := s.stores[name]
+		st.ExcludeOldReleases()
+		st.Compress(map[ids.VolumeID]bool{1: true})
+		st.SetRoomBelow(0)
+		for i := range 10 {
+			st.Step(time.Duration(i) * time.Second)
+		}
+		if u := st.Usage(); u.OccupiedBytes > u.LiveBytes/2 {
+			s.Fatalf("store %c has compressed too little: %+v", name, u)
+		}
+	}
+}
+
+// withBlocksOfCompress returns the original values and those of compress.
+func withBlocksOfCompress() values {
+	all := maps.Clone(original)
+	for b := 1; b < 250; b++ {
+		all[b] = byte(b)
+	}
+	return all
+}
+
 // corrupt flips a bit at a distance from the block with a value.
 func (s *site) corrupt(on string, value byte, distance int64) {
 	for _, name := range on {
@@ -290,6 +318,12 @@ var situations = []struct {
 	{"purged", func(s *site) { s.send("a", wire.Request{Kind: wire.Drop}) }, "ab", "db", original, "was purged"},
 	{"name used twice", func(s *site) { s.create(2, "db", "c"); s.record("c") }, "abc", "db", nil, "id:1 or id:2"},
 	{"being restored", func(s *site) { s.v.Owner = "task:4"; s.record("a") }, "ab", "db", original, "still writing"},
+	{"compressed", func(s *site) { s.compress("ab") }, "ab", "db", withBlocksOfCompress(), ""},
+	{"compressed on one store", func(s *site) { s.compress("a") }, "ab", "db", withBlocksOfCompress(), ""},
+	{"compressed blocks damaged once", func(s *site) {
+		s.compress("ab")
+		s.copyDisk('a', func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("\x28\xb5\x2f\xfd"), []byte("zstd")) })
+	}, "ab", "db", withBlocksOfCompress(), ""},
 	{"block damaged once", func(s *site) { s.corrupt("a", 1, 9) }, "ab", "db", original, ""},
 	{"block damaged twice", func(s *site) { s.corrupt("ab", 1, 9) }, "ab", "db", values{512: 2}, "Damaged:[{Offset:0 Length:4096}]"},
 	{"only an older block is intact", func(s *site) { s.write("b", 0, 3); s.corrupt("b", 3, 9) }, "ab", "db", values{512: 2}, "Damaged:[{"},

@@ -169,9 +169,10 @@ func benchStoreCommand() *cobra.Command {
 	var cfg bench.StoreConfig
 	var size uint64
 	cmd := out.On(&cobra.Command{
-		Use:     "store [writes|flushes|reads|misses|sequential|sustained|recovery|fill|memory …]",
-		Short:   "Benchmark one store and compare it with the raw disk",
-		Example: "  cairn bench store\n  cairn bench store recovery sustained --overwrites 2\n  cairn bench store flushes --dir /mnt/fast -o json",
+		Use:   "store [writes|flushes|reads|misses|sequential|sustained|recovery|fill|memory|compression …]",
+		Short: "Benchmark one store and compare it with the raw disk",
+		Example: "  cairn bench store\n  cairn bench store recovery sustained --overwrites 2\n  cairn bench store flushes --dir /mnt/fast -o json\n" +
+			"  cairn bench store compression --sample disk.raw",
 		RunE: runBenchmark(&out, &cfg.Config, func(ctx context.Context, args []string) error {
 			debug.SetGCPercent(host.GCPercent) // the same setting as in a host
 			cfg.Only, cfg.StoreBytes = args, int64(size)
@@ -182,6 +183,7 @@ func benchStoreCommand() *cobra.Command {
 	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 3, "number of rounds per workload; medians are shown")
 	units.SizeVar(cmd.Flags(), &size, "size", "4G", "size of the store")
 	cmd.Flags().IntVar(&cfg.Overwrites, "overwrites", 10, "number of times that the sustained and fill workloads overwrite the store")
+	cmd.Flags().StringVar(&cfg.Sample, "sample", bench.DefaultSample, "raw disk image or directory whose data the compression workload stores")
 	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "directory on the disk to measure (default: a new directory in TMPDIR)")
 	return cmd
 }

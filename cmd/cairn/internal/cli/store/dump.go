@@ -106,9 +106,9 @@ func dumpText(r *store.Report) error {
 			kinds = append(kinds, fmt.Sprintf("%s %d", k, n))
 		}
 		slices.Sort(kinds)
-		rows = append(rows, []string{fmt.Sprint(g.Number), fmt.Sprintf("%d-%d", g.Gen, g.Last), fmt.Sprint(g.Opening), fmt.Sprint(g.Used), fmt.Sprint(g.Live), fmt.Sprint(g.Marks), fmt.Sprint(g.Batches), strings.Join(kinds, ", ")})
+		rows = append(rows, []string{fmt.Sprint(g.Number), fmt.Sprintf("%d-%d", g.Gen, g.Last), fmt.Sprint(g.Opening), fmt.Sprint(g.Used), fmt.Sprint(g.Live), ids.FormatSize(uint64(g.Saved)), fmt.Sprint(g.Marks), fmt.Sprint(g.Batches), strings.Join(kinds, ", ")})
 	}
-	if err := output.Table([]string{"SEGMENT", "LSNS", "OPENING", "USED", "LIVE", "TOMBSTONES", "BATCHES", "RECORDS"}, rows); err != nil {
+	if err := output.Table([]string{"SEGMENT", "LSNS", "OPENING", "USED", "LIVE", "SAVED", "TOMBSTONES", "BATCHES", "RECORDS"}, rows); err != nil {
 		return err
 	}
 	fmt.Println()
