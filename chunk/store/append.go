@@ -205,7 +205,7 @@ func (s *Store) openSegment() error {
 		return status.Errorf(status.Internal, "the log has no free segment left: its reserve was used up")
 	}
 	g := s.free[0]
-	s.free = s.free[1:]
+	s.free, s.ample = s.free[1:], 0
 	if old := s.open; old != nil {
 		old.state, old.last = segClosed, s.lsn
 		s.compressor.closed(old)

@@ -47,11 +47,18 @@ func (s *Store) freeSegments() int {
 // are waiting, because an Install may need more. The excess is bounded, because they may be waiting
 // for a slow disk and not for space.
 func (s *Store) stocked() bool {
+	if s.ample > 0 && len(s.free) >= s.ample && len(s.waiting) == 0 {
+		return true
+	}
 	want := s.stock()
 	if len(s.waiting) > 0 {
 		want += int(maxWaiting / offset(s.super.segBlocks))
 	}
-	return len(s.free) >= want
+	if len(s.free) < want {
+		return false
+	}
+	s.ample = len(s.free)
+	return true
 }
 
 // restock allocates one more segment, one at a time.

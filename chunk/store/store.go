@@ -220,6 +220,7 @@ type Store struct {
 	starved      bool       // the disk could not allocate
 	probe        bool       // retry an allocation
 	untried      int        // leading entries of unallocated that an earlier opening may have allocated
+	ample        int        // free segments that stocked has found enough since the last tick and the last new segment, or 0
 	allocating   bool       // a restock is in flight
 	leaving      []*chunk   // dropped, but still counted in the index
 	forgetting   bool       // forget is waiting for index pages
@@ -466,7 +467,7 @@ func (s *Store) step(now time.Duration, out *outbox) error {
 	if err := s.forget(2000); err != nil {
 		return err
 	}
-	s.probe = true
+	s.probe, s.ample = true, 0
 	pinned := s.pinned
 	s.pinned = nil
 	s.discard(pinned, out)
