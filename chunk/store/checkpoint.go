@@ -91,7 +91,7 @@ func (s *Store) checkpointDue() bool {
 		return true
 	}
 	lag := s.checkpointLag()
-	late := s.stepped-s.ckpt.began >= lateCheckpointAfter && lag >= lateCheckpointBytes
+	late := s.stepped-s.ckpt.began >= lateCheckpointAfter && (lag >= lateCheckpointBytes || s.compressor.unsaved)
 	return late || lag >= cmp.Or(s.cfg.CheckpointBytes, defaultCheckpointBytes) || slices.ContainsFunc(s.area.segs, s.area.unused)
 }
 
@@ -168,7 +168,7 @@ func (s *Store) cutCheckpoint() error {
 	from = min(from, s.lsn-1) // an empty batch stays open
 	s.area.filling, j.renewing = false, j.renewing && !j.renewed()
 	k.phase, k.root, k.writes = checkpointWriting, root{from: from, manifest: manifest}, s.area.written+uint64(len(s.area.queue))
-	k.frees, k.loggedBefore, s.idx.markMemory = s.area.takeUnused(), s.logged, 0
+	k.frees, k.loggedBefore, s.idx.markMemory, s.compressor.unsaved = s.area.takeUnused(), s.logged, 0, false
 	return nil
 }
 

@@ -40,6 +40,7 @@ type compressor struct {
 	bursts  bool                  // the backlog has not been worked off since it became too large
 	busy    bool                  // a window is being read or compressed
 	again   bool                  // the victim keeps blocks that have to be tried
+	unsaved bool                  // a segment was tried since the last checkpoint
 	budget  int                   // blocks that may be read before the next tick
 	pacer   pacer
 	ceiling uint64 // occupied blocks above which writes wait for the next window; 0 if none does
@@ -200,7 +201,7 @@ func (c *compressor) seek() bool {
 			return true
 		default:
 			if c.victim = nil; !c.again {
-				g.untried = 0
+				g.untried, c.unsaved = 0, true
 			}
 			if c.budget -= len(s.segs) / 8; c.budget <= 0 { // for pick
 				return true
@@ -214,7 +215,7 @@ func (c *compressor) seek() bool {
 func (c *compressor) setCeiling() uint64 {
 	free, tolerated := c.free()
 	occupied := c.s.occupied()
-	if c.backlog <= 2*tolerated+2*uint64(c.s.super.segBlocks) {
+	if c.backlog <= 2*tolerated+2*uint64(c.s.super.segBlocks) || occupied <= c.s.live/maxRatio { // nothing more can be gained
 		c.ceiling = 0
 	} else {
 		c.ceiling = max(cmp.Or(c.ceiling, occupied), (occupied+free)/closePart*(closePart-1))
@@ -308,15 +309,16 @@ func (c *compressor) finishWindow() error {
 	if need > 0 && !s.roomFor(need, reserveSystem) {
 		return nil
 	}
-	if c.ceiling > 0 {
-		least, gained := uint64(c.covered/leastPart+1), uint64(len(blocks))-min(uint64(need), uint64(len(blocks)))
-		c.ceiling = max(c.ceiling+least-min(least, gained), s.occupied()-min(s.occupied(), windowBlocks))
-	}
+	before := s.occupied()
 	s.copied += uint64(need)
 	c.at += c.covered
 	err := s.appendCompressed(blocks)
 	if need > 0 {
 		c.staged = s.lsn
+	}
+	if after := s.occupied(); c.ceiling > 0 {
+		least, gained := uint64(c.covered/leastPart+1), before-min(before, after)
+		c.ceiling = max(c.ceiling+least-min(least, gained), after-min(after, windowBlocks))
 	}
 	return err
 }

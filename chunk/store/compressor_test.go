@@ -119,12 +119,11 @@ func TestCompressorWritesNothingForRandomData(t *testing.T) {
 func TestCompressorRemembersWhatItHasTried(t *testing.T) {
 	d := formatSegments(t, 100)
 	f := newFiller(t, d)
-	f.s.Compress(map[ids.VolumeID]bool{}) // the volume is not known
+	f.s.Compress(nil)
 	f.fill(halfRandom)
 	f.rest()
-	f.s.cfg.CheckpointBytes = 1
-	mustOK(t, f.write(0, halfRandom, 0))
-	f.rest()
+	f.s.Compress(map[ids.VolumeID]bool{}) // the volume is not known
+	f.rest()                              // which logs nothing
 	f.s = open(t, d.Crash(1, 100), testBoot)
 	f.s.Compress(map[ids.VolumeID]bool{1: false})
 	if u := f.s.Usage(); u.OccupiedBytes != u.LiveBytes || u.BacklogBytes > u.LiveBytes/10 {
@@ -206,12 +205,18 @@ func TestCompressorResumesAfterReadErrors(t *testing.T) {
 
 // The writer is much faster than the compressor, which finishes one window for each tick.
 func TestFastWriterFindsTheStoreFullOnlyOnceItIsCompressed(t *testing.T) {
+	for _, random := range []int{halfRandom, 900, 8} { // the last two shrink to less than a third
+		fillFast(t, random)
+	}
+}
+
+func fillFast(t *testing.T, random int) {
 	s := openSick(t, formatSegments(t, 300))
 	s.ExcludeOldReleases()
 	s.Compress(map[ids.VolumeID]bool{1: true})
 	in, waited := newInbox(), 0
 	for b := ids.Block(0); ; b += fillerRun {
-		q := putWith(b, fillerRun, ids.Version(b+1), halfRandom)
+		q := putWith(b, fillerRun, ids.Version(b+1), random)
 		q.ID, q.Flags = uint64(b), wire.FlagPlaced
 		if s.Submit([]*wire.Request{&q}, in); b%1024 == 0 {
 			s.wait(100 * time.Millisecond)
@@ -253,6 +258,25 @@ func TestStoreThatIsNotOvercommittedTakesEveryOverwrite(t *testing.T) {
 			t.Fatalf("block %d needs room: %+v", b, f.s.Usage())
 		}
 		mustOK(t, f.write(b, allRandom, 0))
+	}
+}
+
+// Large tables leave less room for data, and merges keep their reserve.
+func TestOverwritesStopAtTheLimitForWrites(t *testing.T) {
+	for _, volumes := range []ids.VolumeID{0, 2000} {
+		f := newFiller(t, formatSegments(t, 100))
+		for v := range volumes {
+			mustOK(t, askStepping(t, f.s, &f.now, wire.Request{Kind: wire.Seal, Volume: 2 + v, Epoch: 1}))
+		}
+		for ; uint64(f.blocks+fillerRun) <= f.s.mergeLimit(); f.blocks += fillerRun {
+			mustOK(t, f.write(f.blocks, halfRandom, wire.FlagPlaced))
+		}
+		for b := ids.Block(0); b < f.blocks && f.write(b, allRandom, wire.FlagPlaced).Status == status.OK; {
+			b += fillerRun
+		}
+		if f.s.occupied() > f.s.lateLimit() {
+			t.Errorf("with %d volumes, it occupies %d of %d blocks", volumes, f.s.occupied(), f.s.lateLimit())
+		}
 	}
 }
 

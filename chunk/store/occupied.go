@@ -29,7 +29,14 @@ func (g *segment) occupied() uint32 { return g.live - min(g.live, g.saved/blockB
 
 // overcommitted reports whether the data might not fit without compression.
 func (s *Store) overcommitted() bool {
-	return s.saved > 0 && (s.live+s.held > s.mergeLimit() || s.outgrewDisk())
+	if s.saved == 0 {
+		return false
+	}
+	most := s.lateLimit()
+	if len(s.merges) > 0 { // its copies have a reserve of their own
+		most += uint64(s.merges[0].from.live)
+	}
+	return s.live+s.held > min(most, s.mergeLimit()) || s.outgrewDisk()
 }
 
 // HoldBack keeps bytes of the capacity for thick volumes. For others, the store is full that much earlier. The value
