@@ -16,9 +16,9 @@ type Prepared struct {
 }
 
 // Prepare adds to a client's command what only the leader knows: whether an attach may take over,
-// and where chunks and replicas are placed.
+// where chunks and replicas are placed, and what compression saves.
 func (t *Term) Prepare(cmd *pb.Command, now time.Duration) (p Prepared, err error) {
-	var with func(kv state.KV)
+	with := func(state.KV) {}
 	switch op := cmd.Op.(type) {
 	case *pb.Command_Attach:
 		with = func(kv state.KV) {
@@ -32,19 +32,27 @@ func (t *Term) Prepare(cmd *pb.Command, now time.Duration) (p Prepared, err erro
 			}
 		}
 	case *pb.Command_Allocate:
-		with = func(kv state.KV) { err = t.place(kv, op.Allocate, now) }
+		with = func(kv state.KV) {
+			if err = t.place(kv, op.Allocate, now); err == nil {
+				err = checkCredit(kv, op.Allocate, cmd.CreditBytes)
+			}
+		}
 	case *pb.Command_MoveChunks:
 		with = func(kv state.KV) { err = t.placeCopies(kv, op.MoveChunks, now) }
+	case *pb.Command_BeginRekey:
+		with = func(kv state.KV) { err = t.checkFitsEncrypted(kv, op.BeginRekey, now) }
 	case *pb.Command_PutPolicy:
 		with = func(kv state.KV) { err = state.CheckSelection(kv, op.PutPolicy.GetPolicy()) }
 	case *pb.Command_LoseWitnesses:
 		return p, t.witnessesLost(op.LoseWitnesses)
 	case *pb.Command_SetPlacement:
 		return p, t.cfg.Placer.CheckPolicy(op.SetPlacement.GetPlacement())
-	default:
-		return p, nil
 	}
-	if bad := t.cfg.State.Read(with); bad != nil {
+	bad := t.cfg.State.Read(func(kv state.KV) {
+		cmd.CreditBytes = t.credit(kv, cmd, now)
+		with(kv)
+	})
+	if bad != nil {
 		return p, bad
 	}
 	return p, err

@@ -29,29 +29,38 @@ func (t *Term) placeEvictions(kv state.KV, v *pb.Volume, asked []*pb.ChunkMove, 
 			chunks[mv.Index] = state.ChunkAt(kv, v.Id, mv.Index)
 		}
 		c := chunks[mv.Index]
-		to := refuge(kv, v, c, mv, stores)
+		size := occupiedBy(v, mv, stores)
+		to := refuge(kv, v, c, mv, size, stores)
 		if to == nil {
 			out = append(out, &pb.ChunkMove{Index: mv.Index, Step: pb.ChunkMove_CANCEL})
 			continue
 		}
-		to.Space.Arriving += mv.StoredBytes
+		to.Space.Arriving += size
 		c.Filling = append(c.Filling, &pb.Filling{Store: to.ID[:], Replaces: mv.From}) // for the chunk's other full stores
-		t.relocations.add(v.Id, &pb.ChunkWish{Index: mv.Index, From: mv.From, To: bytes.Clone(to.ID[:])}, mv.StoredBytes, now)
+		t.relocations.add(v.Id, &pb.ChunkWish{Index: mv.Index, From: mv.From, To: bytes.Clone(to.ID[:])}, size, now)
 		out = append(out, &pb.ChunkMove{Index: mv.Index, From: mv.From, To: to.ID[:], Wish: true})
 	}
 	return out
 }
 
+// occupiedBy estimates the space of the replica that mv names.
+func occupiedBy(v *pb.Volume, mv *pb.ChunkMove, stores []StoreView) uint64 {
+	if i := slices.IndexFunc(stores, func(s StoreView) bool { return bytes.Equal(s.ID[:], mv.From) }); i >= 0 && state.Compressible(v) {
+		return stores[i].Space.occupies(mv.StoredBytes)
+	}
+	return mv.StoredBytes
+}
+
 // refuge returns the best store with space for the replica that mv names, or nil. That is the emptiest,
 // with a preference for healthy disks of the same class, and for the guest's host.
-func refuge(kv state.KV, v *pb.Volume, c *pb.Chunk, mv *pb.ChunkMove, stores []StoreView) (best *StoreView) {
+func refuge(kv state.KV, v *pb.Volume, c *pb.Chunk, mv *pb.ChunkMove, size uint64, stores []StoreView) (best *StoreView) {
 	isFrom := func(id []byte) bool { return bytes.Equal(id, mv.From) }
 	if c == nil || !slices.ContainsFunc(c.Stores, isFrom) || slices.ContainsFunc(c.Filling, func(f *pb.Filling) bool { return isFrom(f.Replaces) }) {
 		return nil
 	}
 	allowed, slow, least := mayHold(kv, v, c, mv.From), onSlow(kv, c, mv.From), 0.0
 	for i, s := range stores {
-		cost := s.Space.FillWith(mv.StoredBytes + v.ChunkBytes/evictionMargin)
+		cost := s.Space.FillWith(size + v.ChunkBytes/evictionMargin)
 		if !s.Space.Known { // the leader is new; the writer cancels the move if this store is full too
 			cost = 1
 		}

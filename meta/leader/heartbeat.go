@@ -36,6 +36,7 @@ type attachments struct {
 	held      map[uint64]bool              // volumes whose leases were renewed
 	troubles  map[uint64]*pb.VolumeTrouble // by volume
 	inherited inherited                    // see judgeMachines
+	holdsBack bool                         // the reply had the shares of thick volumes
 }
 
 // Renew handles a host's heartbeat: it renews leases and returns the host's work. now must not be
@@ -72,6 +73,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 		rep.Vms, rep.PendingVms, rep.BatchCpuMillis = vmsToDo(kv, req.Host)
 		rep.Tasks, rep.VmDisposals = state.TasksOn(kv, req.Host), state.VMDisposals(kv)
 		rep.QuantumMs = state.PlacementOf(kv).QuantumMs
+		rep.Compression, rep.ThickShares = state.Compresses(kv), t.sharesOf(kv, req.Host, now)
 		rep.NotHere, doubts = judgeMachines(kv, req, doubts)
 	})
 	if err != nil {
@@ -80,7 +82,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 	if !known {
 		return nil, status.Errorf(status.NotFound, "host %q is not registered: register it before it renews leases", req.Host)
 	}
-	t.recordHeartbeat(req, attachments{req.Session, held, troubles, doubts}, now)
+	t.recordHeartbeat(req, attachments{req.Session, held, troubles, doubts, len(rep.ThickShares) > 0}, now)
 	t.tasks.heard(req.Tasks, rep.Tasks, now)
 	t.recordHeat(req.Heat, held, now)
 	return rep, nil

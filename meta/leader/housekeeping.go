@@ -58,14 +58,16 @@ const copiesAtOnce = 64 // volumes examined per step
 // such volumes.
 func (t *Term) MoreCopies(now time.Duration) error {
 	op := &pb.Housekeeping{}
+	cmd := &pb.Command{Who: Name, Op: &pb.Command_Housekeeping{Housekeeping: op}}
 	err := t.cfg.State.Read(func(kv state.KV) {
+		cmd.CreditBytes = t.credit(kv, cmd, now)
 		domains := map[string]int{} // cached by label, which most volumes share
 		vs := state.Wanting(kv, t.wanting, copiesAtOnce)
 		for _, v := range vs {
 			if _, counted := domains[v.Domain]; !counted {
 				domains[v.Domain] = t.domainsUp(kv, v.Domain, now)
 			}
-			if m := state.MoreCopies(kv, v, domains[v.Domain]); m != nil {
+			if m := state.MoreCopies(kv, v, domains[v.Domain], cmd.CreditBytes); m != nil {
 				op.MoreCopies = append(op.MoreCopies, m)
 			}
 		}
@@ -76,7 +78,8 @@ func (t *Term) MoreCopies(now time.Duration) error {
 	if err != nil || len(op.MoreCopies) == 0 {
 		return err
 	}
-	return t.propose(op)
+	_, err = t.cfg.Log.Commit(cmd)
+	return err
 }
 
 // domainsUp counts the failure domains with a store that is up.

@@ -70,6 +70,7 @@ type Term struct {
 	paces       paces
 	rebuilds    rebuildProgress
 	removed     removedVolumes
+	thick       thickShares
 	wanting     uint64 // cursor of MoreCopies, which is its only user
 
 	downSince map[string]time.Duration // by 16-byte store id; Outages is its only user

@@ -23,7 +23,8 @@ const (
 // reserves, its file system and its host's memory.
 type StoreSpace struct {
 	Known    bool   // its host has reported it
-	Live     uint64 // bytes
+	Live     uint64 // bytes that its data occupies
+	Saved    uint64 // by compression
 	Limit    uint64 // the value of Live at which it takes no new blocks
 	Arriving uint64 // bytes of pending moves that Live may not include yet
 	Leaving  uint64 // bytes of pending moves that Live may still include
@@ -45,11 +46,19 @@ func (s StoreSpace) FillWithout(bytes uint64) float64 {
 	return float64(s.Live-min(s.Live, s.Leaving+bytes)) / float64(max(s.Limit, 1))
 }
 
+// occupies estimates what so many bytes of the store's data occupy, there or on a store that they move to.
+func (s StoreSpace) occupies(stored uint64) uint64 {
+	if s.Saved == 0 {
+		return stored
+	}
+	return uint64(float64(stored) * float64(s.Live) / float64(s.Live+s.Saved))
+}
+
 func spaceOf(u *pb.StoreUsage) StoreSpace {
 	if u.GetCapacityBytes() == 0 {
 		return StoreSpace{}
 	}
-	s := StoreSpace{Known: true, Live: u.LiveBytes, Limit: u.CapacityBytes - u.CapacityBytes/20, FileSystem: u.FileSystem, ByFileSystem: u.RoomBelow}
+	s := StoreSpace{Known: true, Live: u.LiveBytes, Saved: u.SavedBytes, Limit: u.CapacityBytes - u.CapacityBytes/20, FileSystem: u.FileSystem, ByFileSystem: u.RoomBelow}
 	if u.RoomBytes != nil {
 		s.Limit = u.LiveBytes + *u.RoomBytes
 	}
@@ -73,15 +82,15 @@ func contentsOf(reports []*pb.StoreContents) contents {
 	return c
 }
 
-// space returns a store's space. b may be nil. Most chunks never fill, so half of their unwritten space is
+// space returns a store's space for v. b may be nil. Most chunks never fill, so half of their unwritten space is
 // expected, and none while the store would stay half empty with all of it.
-func (t *Term) space(b *beat, store []byte, chunkBytes uint64) StoreSpace {
+func (t *Term) space(b *beat, store []byte, v *pb.Volume) StoreSpace {
 	if b == nil {
 		return StoreSpace{}
 	}
-	s := spaceOf(b.usage[string(store)])
+	s := spaceOf(usageFor(v, b.usage[string(store)]))
 	t.mu.Lock()
-	allocated := b.contents.chunks[string(store)] * chunkBytes
+	allocated := s.occupies(b.contents.chunks[string(store)] * v.ChunkBytes)
 	t.mu.Unlock()
 	if s.at = b.at; s.Known && allocated > max(s.Live, s.Limit/2) {
 		s.Expected = min((allocated-s.Live)/2, allocated-s.Limit/2)
@@ -118,10 +127,16 @@ func (t *Term) nearlyEmpty() bool {
 	return true
 }
 
+// offer is a chunk that a store has listed.
+type offer struct {
+	*pb.StoredChunk
+	occupied uint64 // if it compresses like the store's other data
+}
+
 // offered returns the chunks that stores have listed, by volume. complete is false if a host is too old to
 // list any, or does not know their indices.
-func (t *Term) offered(stores []StoreView, now time.Duration) (byVolume map[uint64][]*pb.StoredChunk, complete bool) {
-	byVolume, complete = map[uint64][]*pb.StoredChunk{}, true
+func (t *Term) offered(stores []StoreView, now time.Duration) (byVolume map[uint64][]offer, complete bool) {
+	byVolume, complete = map[uint64][]offer{}, true
 	first := int(now/time.Millisecond) % max(len(stores), 1)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -135,7 +150,7 @@ func (t *Term) offered(stores []StoreView, now time.Duration) (byVolume map[uint
 		least := min(trivialBytes, s.Space.Live/max(b.contents.chunks[string(s.ID[:])], 1)/2)
 		for _, c := range sample {
 			if complete = complete && c.Index != nil; c.Index != nil && c.Bytes >= least {
-				byVolume[c.VolumeId] = append(byVolume[c.VolumeId], c)
+				byVolume[c.VolumeId] = append(byVolume[c.VolumeId], offer{c, s.Space.occupies(c.Bytes)})
 			}
 		}
 	}
@@ -157,11 +172,15 @@ func (t *Term) stored(kv state.KV, stores []StoreView, sample func() []VolumeVie
 		view, at := volumeView(kv, v)
 		seen := map[uint32]int{} // by index, the position in view.Chunks
 		for _, o := range offered[id] {
+			bytes := o.Bytes
+			if state.Compressible(v) {
+				bytes = o.occupied
+			}
 			if i, ok := seen[*o.Index]; ok { // an out-of-sync replica may be smaller
-				view.Chunks[i].Bytes = max(view.Chunks[i].Bytes, o.Bytes)
+				view.Chunks[i].Bytes = max(view.Chunks[i].Bytes, bytes)
 			} else if c := state.ChunkAt(kv, id, *o.Index); c != nil && c.Id == o.Id {
 				chunk := t.usedChunk(v, c, at, nil)
-				chunk.Bytes, seen[c.Index] = o.Bytes, len(view.Chunks)
+				chunk.Bytes, seen[c.Index] = bytes, len(view.Chunks)
 				view.Chunks = append(view.Chunks, chunk)
 			}
 		}

@@ -138,7 +138,7 @@ func inUse(u *pb.StoreUsage) uint64 {
 	case u.GetRoomBelow(), u.GetRoomMemory():
 		return max(u.LiveBytes, open-min(*u.RoomBytes, open))
 	}
-	return u.GetLiveBytes()
+	return u.GetLiveBytes() + u.GetHeldBytes()
 }
 
 // storeViews returns the stores as placement sees them, for chunks of v. Retired stores and those
@@ -161,8 +161,8 @@ func (t *Term) storeViews(kv state.KV, v *pb.Volume, now time.Duration) []StoreV
 		}
 		b, up := t.host(st.Host, now)
 		u, sup := storeUp(b, up, st.Id)
-		view := StoreView{ID: id, Host: st.Host, Domain: state.Label(h, v.Domain), Up: sup, SlowIO: u.GetSlowIo(), Space: t.space(b, st.Id, v.ChunkBytes),
-			Member: m != nil, InSync: m.GetInSync(), CapacityBytes: st.CapacityBytes, UsedBytes: inUse(u), Slow: state.ClassOf(st) == state.ClassSlow, Drained: state.TakesNothing(h) || st.Retired}
+		view := StoreView{ID: id, Host: st.Host, Domain: state.Label(h, v.Domain), Up: sup, SlowIO: u.GetSlowIo(), Space: t.space(b, st.Id, v),
+			Member: m != nil, InSync: m.GetInSync(), CapacityBytes: st.CapacityBytes, UsedBytes: inUse(usageFor(v, u)), Slow: state.ClassOf(st) == state.ClassSlow, Drained: state.TakesNothing(h) || st.Retired}
 		if c := u.GetCapacityBytes(); c > 0 {
 			view.CapacityBytes = c
 		}

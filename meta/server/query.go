@@ -287,7 +287,7 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		rows = append(rows, state.VolumeRows(true, ""))
 	case *pb.QueryRequest_Tenants:
 		rep.Tenants, rep.Pool, rep.MinimumRetentionSeconds = t.tenants(kv), state.PoolOf(kv), state.MinimumRetention(kv)
-		rep.Pool.CapacityBytes = state.StoreBytes(kv)
+		rep.Pool.CapacityBytes, rep.Compression = state.StoreBytes(kv), state.Compresses(kv)
 		if req.WithVolumes {
 			rows = append(rows, state.VolumeRows(false, ""), state.VolumeRows(true, ""))
 		}

@@ -89,7 +89,7 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 	}
 	v := &pb.Volume{Name: op.Name, SizeBytes: l.SizeBytes, ChunkBytes: o.ChunkBytes, Replicas: o.Replicas, ReplicasWanted: o.ReplicasWanted, Domain: o.Domain, Tenant: tenant,
 		CreatedUnixNs: a.now, Revision: 1, WrappedBy: wrappedBy, Origin: &pb.Origin{VolumeId: o.Id, Layer: l.Id, SizeBytes: l.SizeBytes}}
-	v.Parting, v.Qos = a.readsWithForeignKey(v), a.inheritedQos(o, tenant)
+	v.Parting, v.Qos, v.Uncompressed = a.readsWithForeignKey(v), a.inheritedQos(o, tenant), o.Uncompressed
 	if err := a.legacyQuota(tenant, l.SizeBytes, a.toCopy(v)); err != nil {
 		return nil, err
 	}

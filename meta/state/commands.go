@@ -18,6 +18,7 @@ var commands = []command{
 	row[*pb.SetPlacement]{since: 1, handler: (*apply).setPlacement,
 		values: placementVersion},
 	row[*pb.SetRetention]{since: 7, handler: (*apply).setRetention},
+	row[*pb.SetCompression]{since: CompressionFormat, handler: (*apply).setCompression},
 	row[*pb.SetTenant]{since: 1, handler: (*apply).setTenant},
 	row[*pb.RemoveTenant]{since: 6, handler: (*apply).removeTenant},
 	row[*pb.PutNetwork]{since: 6, handler: (*apply).putNetwork,

@@ -170,6 +170,17 @@ func NotePlaced(kv KV, hosts []*pb.HostState) {
 	}
 }
 
+// PlacedOn returns the size of a volume's chunks on each store, by 16-byte store id.
+func PlacedOn(kv KV, v *pb.Volume) map[string]uint64 {
+	placed := map[string]uint64{}
+	for _, l := range layouts(kv, v.Id) {
+		for _, id := range l.stores {
+			placed[string(id)] += l.chunks * v.ChunkBytes
+		}
+	}
+	return placed
+}
+
 func notePlaced(kv KV, s *pb.StoreState, v *pb.Volume) {
 	if kv.Get(key(tLaid, v.Id)) == nil {
 		s.PlacedBytes += v.ChunkCount * v.ChunkBytes * uint64(v.Replicas) / uint64(max(len(v.Members), 1))

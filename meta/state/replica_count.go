@@ -36,11 +36,11 @@ func Wanting(kv KV, after uint64, limit int) (out []*pb.Volume) {
 }
 
 // MoreCopies returns the replica count to request for a volume when the given number of failure
-// domains have free space, or nil if the count cannot be raised.
-func MoreCopies(kv KV, v *pb.Volume, domains int) *pb.MoreCopies {
+// domains have free space, or nil if the count cannot be raised. credit is Command.credit_bytes.
+func MoreCopies(kv KV, v *pb.Volume, domains int, credit uint64) *pb.MoreCopies {
 	for n := min(v.ReplicasWanted, uint32(domains)); n > v.Replicas && v.DeletedUnixNs == 0; n-- {
 		more := AllocatedBytes(v) * uint64(n-v.Replicas)
-		if checkStorage(tenantNamed(kv, v.Tenant), 0, more) == nil && (&apply{kv: kv}).checkReplicas(v, n) == nil {
+		if checkStorage(tenantNamed(kv, v.Tenant), 0, more) == nil && (&apply{kv: kv, cmd: &pb.Command{CreditBytes: credit}}).checkReplicas(v, n) == nil {
 			return &pb.MoreCopies{VolumeId: v.Id, Replicas: n}
 		}
 	}
@@ -55,7 +55,7 @@ func (a *apply) moreCopies(ms []*pb.MoreCopies) {
 		if v == nil {
 			continue
 		}
-		if can := MoreCopies(a.kv, v, int(m.Replicas)); can != nil {
+		if can := MoreCopies(a.kv, v, int(m.Replicas), a.cmd.GetCreditBytes()); can != nil {
 			a.keepReplicas(v, can.Replicas, v.ReplicasWanted)
 		}
 	}

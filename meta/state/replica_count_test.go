@@ -31,7 +31,7 @@ func (c *cluster) more(domains int) {
 	c.t.Helper()
 	op := &pb.Housekeeping{}
 	for _, v := range Wanting(c.kv, 0, 100) {
-		if m := MoreCopies(c.kv, v, domains); m != nil {
+		if m := MoreCopies(c.kv, v, domains, 0); m != nil {
 			op.MoreCopies = append(op.MoreCopies, m)
 		}
 	}

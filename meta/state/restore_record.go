@@ -100,7 +100,7 @@ func (a *apply) recreate(usurper, r *pb.Volume) (*pb.Volume, error) {
 	}
 	a.markFound(r.Id)
 	v := &pb.Volume{Id: r.Id, Tenant: r.Tenant, SizeBytes: r.SizeBytes, ChunkBytes: r.ChunkBytes, Replicas: r.Replicas, Domain: cmp.Or(r.Domain, "host"),
-		CreatedUnixNs: cmp.Or(r.CreatedUnixNs, a.now), Tags: r.Tags, Thick: r.Thick, Unfinished: r.Unfinished, Origin: r.Origin, Parting: r.Parting,
+		CreatedUnixNs: cmp.Or(r.CreatedUnixNs, a.now), Tags: r.Tags, Thick: r.Thick, Uncompressed: r.Uncompressed, Unfinished: r.Unfinished, Origin: r.Origin, Parting: r.Parting,
 		WrappedBy: r.WrappedBy, WasPlain: r.WasPlain || r.WrappedBy != "" && r.CreatedUnixNs == 0,
 		Epoch: min(r.Epoch, ids.MaxEpoch), Revision: max(r.Revision, 1) - 1} // so that the record is newer
 	closeVolume(v, max(a.now, 1))

@@ -145,8 +145,8 @@ func (a *apply) setStore(id []byte, s *pb.Store) {
 }
 
 // checkThick protects the space reserved for thick volumes: their sizes plus the allocations of
-// thin volumes must fit into the stores. It checks the total only; placement is responsible for the
-// fit on each store.
+// thin volumes must fit into the stores, with the leader's credit for compression. It checks the total
+// only; placement is responsible for the fit on each store.
 func (a *apply) checkThick(moreThick, moreThin uint64) error {
 	if PoolOf(a.kv).ThickBytes+moreThick == 0 {
 		return nil
@@ -157,11 +157,32 @@ func (a *apply) checkThick(moreThick, moreThin uint64) error {
 // checkReserved is checkThick for a total capacity of most bytes.
 func (a *apply) checkReserved(moreThick, moreThin, most uint64) error {
 	p := PoolOf(a.kv)
-	if need := p.ThickBytes + moreThick + (p.PlacedBytes - p.ThickPlacedBytes) + moreThin; need > most {
+	if need := reserved(p) + moreThick + moreThin; need > most && need-most > a.cmd.GetCreditBytes() {
 		return status.Errorf(status.NoSpace, "%s would be reserved or allocated, but the stores hold only %s: add stores or remove volumes (thick "+
-			"volumes reserve %s; deleted volumes use %s until they are purged)", ids.FormatSize(need), ids.FormatSize(most), ids.FormatSize(p.ThickBytes), ids.FormatSize(p.DeletedBytes))
+			"volumes reserve %s; deleted volumes use %s until they are purged)", ids.FormatSize(need), ids.FormatSize(most+a.cmd.GetCreditBytes()), ids.FormatSize(p.ThickBytes), ids.FormatSize(p.DeletedBytes))
 	}
 	return nil
+}
+
+// reserved returns the sizes of the thick volumes plus the allocations of the thin ones.
+func reserved(p *pb.Pool) uint64 { return p.ThickBytes + p.PlacedBytes - p.ThickPlacedBytes }
+
+// Overreserved returns by how much the reservations exceed the capacity. Unless that is 0, the stores must
+// hold back the space of thick volumes, because the other data may fit only as long as it compresses.
+func Overreserved(kv KV) uint64 {
+	p, most := PoolOf(kv), StoreBytes(kv)
+	if p.ThickBytes == 0 || reserved(p) <= most || FormatOf(kv) < CompressionFormat {
+		return 0
+	}
+	return growth(most+retiredBytes(kv), reserved(p))
+}
+
+// ThickVolumes returns the IDs of the thick volumes, including deleted ones. O(volumes).
+func ThickVolumes(kv KV) (out []uint64) {
+	for _, v := range volumesThat(kv, (*pb.Volume).GetThick) {
+		out = append(out, v.Id)
+	}
+	return out
 }
 
 // checkMore checks the additional space that a change of a volume allocates or reserves against the

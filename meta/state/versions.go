@@ -104,7 +104,8 @@ var migrations = [Format + 1][]func(*apply){
 	//   - A rollback keeps what it replaces. The undo of a restore in place spares a disk that the restore has removed.
 	//   - A repository's condition says why it cannot be opened, and how many doubtful objects sweeps keep.
 	//   - A tenant records when an earlier one of its name was removed.
-	9: {(*apply).assumeEarlierRemovals},
+	//   - Compression is a setting, from which a volume can opt out. Reservations count the space that it saves.
+	9: {(*apply).assumeEarlierRemovals, (*apply).compressByDefault},
 }
 
 // The first state versions of some features.

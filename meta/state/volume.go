@@ -116,7 +116,7 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 		return nil, err
 	}
 	v := &pb.Volume{SizeBytes: op.SizeBytes, ChunkBytes: op.ChunkBytes, Replicas: op.Replicas, Domain: op.Domain,
-		Tenant: op.Tenant, Tags: op.Tags, Thick: op.Thick, Qos: op.Qos, WrappedBy: wrappedBy}
+		Tenant: op.Tenant, Tags: op.Tags, Thick: op.Thick, Uncompressed: op.Uncompressed, Qos: op.Qos, WrappedBy: wrappedBy}
 	v.Unfinished = op.Tags[PartOfTag] != "" && FormatOf(a.kv) >= 7
 	if err := cmp.Or(a.checkCanEncrypt(v.WrappedBy), checkTags(op.Tags), checkQos(op.Qos)); err != nil {
 		return nil, err

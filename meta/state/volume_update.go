@@ -1,5 +1,5 @@
-// This file implements UpdateVolume, which changes a volume's tags, QoS settings, tenant and
-// wrapping key.
+// This file implements UpdateVolume, which changes a volume's tags, QoS settings, tenant,
+// compression and wrapping key.
 
 package state
 
@@ -80,12 +80,16 @@ func (a *apply) updateVolume(op *pb.UpdateVolume) (*pb.Result, error) {
 		}
 	}
 	v.Tags, v.Unfinished = tags, v.Unfinished && tags[PartOfTag] != ""
+	if op.Uncompressed != nil {
+		v.Uncompressed = *op.Uncompressed
+		a.event("volume %s: compression turned %s", v.Name, OnOff(!v.Uncompressed))
+	}
 	if op.Qos != nil {
 		if v.Qos = op.Qos; proto.Equal(v.Qos, &pb.Qos{}) {
 			v.Qos = nil
 		}
 		a.event("volume %s: limit %d IOPS and %s/s, reservation %d IOPS and %s/s (0: none)", v.Name, op.Qos.IopsMax, ids.FormatSize(op.Qos.BytesPerSecondMax), op.Qos.IopsMin, ids.FormatSize(op.Qos.BytesPerSecondMin))
-	} else if len(op.SetTags)+len(op.RemoveTags) > 0 || op.Tenant == nil && op.WrappedBy == "" {
+	} else if len(op.SetTags)+len(op.RemoveTags) > 0 || op.Tenant == nil && op.WrappedBy == "" && op.Uncompressed == nil {
 		a.event("volume %s: %s%s", v.Name, counted(len(tags), "tag"), tagChanges(op))
 	}
 	put(a.kv, key(tVolume, v.Id), v)

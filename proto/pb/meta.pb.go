@@ -271,7 +271,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82, 0}
 }
 
 type StoreUsage_Condition int32
@@ -326,7 +326,7 @@ func (x StoreUsage_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StoreUsage_Condition.Descriptor instead.
 func (StoreUsage_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114, 0}
 }
 
 type Store struct {
@@ -1151,6 +1151,7 @@ type Volume struct {
 	Lineage            *SubjectLineage        `protobuf:"bytes,2700,opt,name=lineage,proto3" json:"lineage,omitempty"`                                                    // not set unless it has been a standby
 	History            uint32                 `protobuf:"varint,2970,opt,name=history,proto3" json:"history,omitempty"`                                                   // grows with each rollback, restore in place and recovery, from state version 9 on
 	NameSettled        bool                   `protobuf:"varint,4700,opt,name=name_settled,json=nameSettled,proto3" json:"name_settled,omitempty"`                        // it is closed, and no record may rename, delete or undelete it any more
+	Uncompressed       bool                   `protobuf:"varint,4800,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"`                                         // stores do not compress its blocks; from state version 9 on
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1643,6 +1644,13 @@ func (x *Volume) GetHistory() uint32 {
 func (x *Volume) GetNameSettled() bool {
 	if x != nil {
 		return x.NameSettled
+	}
+	return false
+}
+
+func (x *Volume) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
 	}
 	return false
 }
@@ -3600,6 +3608,7 @@ type Command struct {
 	ForUser      string                 `protobuf:"bytes,2900,opt,name=for_user,json=forUser,proto3" json:"for_user,omitempty"`               // set by the leader: the user for whom a host acts; only for the event log
 	LeaderRun    uint64                 `protobuf:"fixed64,4700,opt,name=leader_run,json=leaderRun,proto3" json:"leader_run,omitempty"`       // set by the leader: random, and the same until its process ends
 	LastAdmin    bool                   `protobuf:"varint,4710,opt,name=last_admin,json=lastAdmin,proto3" json:"last_admin,omitempty"`        // the change of the key list may leave no administrator
+	CreditBytes  uint64                 `protobuf:"varint,4801,opt,name=credit_bytes,json=creditBytes,proto3" json:"credit_bytes,omitempty"`  // set by the leader: how far the pool may be reserved beyond its capacity (meta/leader/compression.go)
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_OpenSession
@@ -3630,6 +3639,7 @@ type Command struct {
 	//	*Command_ShareImage
 	//	*Command_SetTenant
 	//	*Command_SetRetention
+	//	*Command_SetCompression
 	//	*Command_TrustVolume
 	//	*Command_DroppedCopies
 	//	*Command_MoveChunks
@@ -3829,6 +3839,13 @@ func (x *Command) GetLastAdmin() bool {
 		return x.LastAdmin
 	}
 	return false
+}
+
+func (x *Command) GetCreditBytes() uint64 {
+	if x != nil {
+		return x.CreditBytes
+	}
+	return 0
 }
 
 func (x *Command) GetOp() isCommand_Op {
@@ -4085,6 +4102,15 @@ func (x *Command) GetSetRetention() *SetRetention {
 	if x != nil {
 		if x, ok := x.Op.(*Command_SetRetention); ok {
 			return x.SetRetention
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetCompression() *SetCompression {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetCompression); ok {
+			return x.SetCompression
 		}
 	}
 	return nil
@@ -4818,6 +4844,10 @@ type Command_SetRetention struct {
 	SetRetention *SetRetention `protobuf:"bytes,1620,opt,name=set_retention,json=setRetention,proto3,oneof"`
 }
 
+type Command_SetCompression struct {
+	SetCompression *SetCompression `protobuf:"bytes,4800,opt,name=set_compression,json=setCompression,proto3,oneof"`
+}
+
 type Command_TrustVolume struct {
 	TrustVolume *TrustVolume `protobuf:"bytes,52,opt,name=trust_volume,json=trustVolume,proto3,oneof"`
 }
@@ -5145,6 +5175,8 @@ func (*Command_ShareImage) isCommand_Op() {}
 func (*Command_SetTenant) isCommand_Op() {}
 
 func (*Command_SetRetention) isCommand_Op() {}
+
+func (*Command_SetCompression) isCommand_Op() {}
 
 func (*Command_TrustVolume) isCommand_Op() {}
 
@@ -6781,6 +6813,7 @@ type UpdateVolume struct {
 	Tenant        *string                `protobuf:"bytes,180,opt,name=tenant,proto3,oneof" json:"tenant,omitempty"`                                                                                    // the new owner; "" for none
 	WrappedBy     string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`                                                                   // its writer is about to encrypt it, or rewrap its keys, with this key; "" for no change
 	IfTags        map[string]string      `protobuf:"bytes,1760,rep,name=if_tags,json=ifTags,proto3" json:"if_tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // compare-and-set: these tags must have these values, "" if absent
+	Uncompressed  *bool                  `protobuf:"varint,4800,opt,name=uncompressed,proto3,oneof" json:"uncompressed,omitempty"`                                                                      // as in Volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6862,6 +6895,13 @@ func (x *UpdateVolume) GetIfTags() map[string]string {
 		return x.IfTags
 	}
 	return nil
+}
+
+func (x *UpdateVolume) GetUncompressed() bool {
+	if x != nil && x.Uncompressed != nil {
+		return *x.Uncompressed
+	}
+	return false
 }
 
 // ShareImage replaces the list of tenants that may clone an image; from state version 7 on.
@@ -8079,6 +8119,7 @@ type CreateVolume struct {
 	Qos           *Qos                   `protobuf:"bytes,43,opt,name=qos,proto3" json:"qos,omitempty"`
 	WrappedBy     string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"` // encrypts the volume under this key; "" follows the tenant's policy
 	Oversize      bool                   `protobuf:"varint,810,opt,name=oversize,proto3" json:"oversize,omitempty"`                   // allows a thin volume that is larger than the pool
+	Uncompressed  bool                   `protobuf:"varint,4800,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"`          // as in Volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8186,6 +8227,13 @@ func (x *CreateVolume) GetWrappedBy() string {
 func (x *CreateVolume) GetOversize() bool {
 	if x != nil {
 		return x.Oversize
+	}
+	return false
+}
+
+func (x *CreateVolume) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
 	}
 	return false
 }
@@ -8469,6 +8517,51 @@ func (x *SetRetention) GetMinimumSeconds() int64 {
 	return 0
 }
 
+// SetCompression sets whether stores compress their older blocks. From state version 9 on.
+type SetCompression struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	On            bool                   `protobuf:"varint,1,opt,name=on,proto3" json:"on,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetCompression) Reset() {
+	*x = SetCompression{}
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetCompression) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetCompression) ProtoMessage() {}
+
+func (x *SetCompression) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetCompression.ProtoReflect.Descriptor instead.
+func (*SetCompression) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+}
+
+func (x *SetCompression) GetOn() bool {
+	if x != nil {
+		return x.On
+	}
+	return false
+}
+
 // Attach gives the volume a new writer epoch held by (host, session).
 type Attach struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
@@ -8493,7 +8586,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8505,7 +8598,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8518,7 +8611,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Attach) GetVolume() string {
@@ -8637,7 +8730,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8649,7 +8742,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8662,7 +8755,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -8701,7 +8794,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8713,7 +8806,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8726,7 +8819,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -8824,7 +8917,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8836,7 +8929,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8849,7 +8942,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -8919,7 +9012,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8931,7 +9024,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8944,7 +9037,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -9015,7 +9108,7 @@ type StoreContents struct {
 
 func (x *StoreContents) Reset() {
 	*x = StoreContents{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9027,7 +9120,7 @@ func (x *StoreContents) String() string {
 func (*StoreContents) ProtoMessage() {}
 
 func (x *StoreContents) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9040,7 +9133,7 @@ func (x *StoreContents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreContents.ProtoReflect.Descriptor instead.
 func (*StoreContents) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *StoreContents) GetStore() []byte {
@@ -9076,7 +9169,7 @@ type StoredChunk struct {
 
 func (x *StoredChunk) Reset() {
 	*x = StoredChunk{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9088,7 +9181,7 @@ func (x *StoredChunk) String() string {
 func (*StoredChunk) ProtoMessage() {}
 
 func (x *StoredChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9101,7 +9194,7 @@ func (x *StoredChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredChunk.ProtoReflect.Descriptor instead.
 func (*StoredChunk) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *StoredChunk) GetVolumeId() uint64 {
@@ -9147,7 +9240,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9159,7 +9252,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9172,7 +9265,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -9221,7 +9314,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9233,7 +9326,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9246,7 +9339,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -9275,7 +9368,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9287,7 +9380,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9300,7 +9393,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -9336,7 +9429,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9348,7 +9441,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9361,7 +9454,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -9394,7 +9487,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9406,7 +9499,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9419,7 +9512,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -9480,7 +9573,7 @@ type ChargeChunks struct {
 
 func (x *ChargeChunks) Reset() {
 	*x = ChargeChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9492,7 +9585,7 @@ func (x *ChargeChunks) String() string {
 func (*ChargeChunks) ProtoMessage() {}
 
 func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9505,7 +9598,7 @@ func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
 func (*ChargeChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ChargeChunks) GetVolumeId() uint64 {
@@ -9570,7 +9663,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9582,7 +9675,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9595,7 +9688,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -9693,7 +9786,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9705,7 +9798,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9718,7 +9811,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -9739,7 +9832,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9751,7 +9844,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9764,7 +9857,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -9801,7 +9894,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9813,7 +9906,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9826,7 +9919,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -9863,7 +9956,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9875,7 +9968,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9888,7 +9981,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -9933,7 +10026,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9945,7 +10038,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9958,7 +10051,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -10000,7 +10093,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10012,7 +10105,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10025,7 +10118,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -10054,7 +10147,7 @@ type InPlaceResult struct {
 
 func (x *InPlaceResult) Reset() {
 	*x = InPlaceResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10066,7 +10159,7 @@ func (x *InPlaceResult) String() string {
 func (*InPlaceResult) ProtoMessage() {}
 
 func (x *InPlaceResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10079,7 +10172,7 @@ func (x *InPlaceResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InPlaceResult.ProtoReflect.Descriptor instead.
 func (*InPlaceResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *InPlaceResult) GetBackups() map[uint64]string {
@@ -10117,7 +10210,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10129,7 +10222,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10142,7 +10235,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -10196,7 +10289,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10208,7 +10301,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10221,7 +10314,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -10277,7 +10370,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10289,7 +10382,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10302,7 +10395,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -10351,7 +10444,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10363,7 +10456,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10376,7 +10469,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -10558,7 +10651,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10570,7 +10663,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10583,7 +10676,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -10658,7 +10751,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10670,7 +10763,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10683,7 +10776,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -11198,7 +11291,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11210,7 +11303,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11223,7 +11316,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -11250,7 +11343,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11262,7 +11355,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11275,7 +11368,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -11296,7 +11389,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11308,7 +11401,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11321,7 +11414,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -11357,7 +11450,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11369,7 +11462,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11382,7 +11475,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -11424,6 +11517,7 @@ type QueryReply struct {
 	PlaceReason             string                 `protobuf:"bytes,13,opt,name=place_reason,json=placeReason,proto3" json:"place_reason,omitempty"`
 	Tenants                 []*Tenant              `protobuf:"bytes,40,rep,name=tenants,proto3" json:"tenants,omitempty"`
 	MinimumRetentionSeconds int64                  `protobuf:"varint,1620,opt,name=minimum_retention_seconds,json=minimumRetentionSeconds,proto3" json:"minimum_retention_seconds,omitempty"` // tenants: the minimum undelete period
+	Compression             bool                   `protobuf:"varint,4800,opt,name=compression,proto3" json:"compression,omitempty"`                                                          // tenants: the cluster's setting
 	Pool                    *Pool                  `protobuf:"bytes,41,opt,name=pool,proto3" json:"pool,omitempty"`
 	Tokens                  []*JoinToken           `protobuf:"bytes,42,rep,name=tokens,proto3" json:"tokens,omitempty"`
 	Credentials             []*Credential          `protobuf:"bytes,1680,rep,name=credentials,proto3" json:"credentials,omitempty"`
@@ -11459,7 +11553,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11471,7 +11565,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11484,7 +11578,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -11597,6 +11691,13 @@ func (x *QueryReply) GetMinimumRetentionSeconds() int64 {
 		return x.MinimumRetentionSeconds
 	}
 	return 0
+}
+
+func (x *QueryReply) GetCompression() bool {
+	if x != nil {
+		return x.Compression
+	}
+	return false
 }
 
 func (x *QueryReply) GetPool() *Pool {
@@ -11813,7 +11914,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11825,7 +11926,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11838,7 +11939,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -11870,7 +11971,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11882,7 +11983,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11895,7 +11996,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -11937,7 +12038,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11949,7 +12050,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11962,7 +12063,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -11992,7 +12093,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12004,7 +12105,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12017,7 +12118,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -12053,7 +12154,7 @@ type StoreUsage struct {
 	Store               []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
 	CapacityBytes       uint64                 `protobuf:"varint,2,opt,name=capacity_bytes,json=capacityBytes,proto3" json:"capacity_bytes,omitempty"` // advertised
 	UsedBytes           uint64                 `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`             // segments not free
-	LiveBytes           uint64                 `protobuf:"varint,4,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`             // live blocks
+	LiveBytes           uint64                 `protobuf:"varint,4,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`             // what the live blocks occupy; with saved_bytes, their size
 	State               string                 `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`                                       // ok, failed: why, hung: why
 	Run                 uint64                 `protobuf:"varint,120,opt,name=run,proto3" json:"run,omitempty"`                                        // the store's run, and the durable LSN in it; 0 if not reported
 	Lsn                 uint64                 `protobuf:"varint,121,opt,name=lsn,proto3" json:"lsn,omitempty"`
@@ -12077,13 +12178,17 @@ type StoreUsage struct {
 	IndexMove           string                 `protobuf:"bytes,2601,opt,name=index_move,json=indexMove,proto3" json:"index_move,omitempty"`                                    // how far the index has moved to the store's disk, or what that needs; "" unless it is moving
 	IndexMoveBlocked    bool                   `protobuf:"varint,2602,opt,name=index_move_blocked,json=indexMoveBlocked,proto3" json:"index_move_blocked,omitempty"`            // it lacks space
 	SideFilesError      string                 `protobuf:"bytes,2603,opt,name=side_files_error,json=sideFilesError,proto3" json:"side_files_error,omitempty"`                   // why the host cannot update the store's files in its directory; "" if it can
+	SavedBytes          uint64                 `protobuf:"varint,4800,opt,name=saved_bytes,json=savedBytes,proto3" json:"saved_bytes,omitempty"`                                // by compression
+	MissingBytes        uint64                 `protobuf:"varint,4801,opt,name=missing_bytes,json=missingBytes,proto3" json:"missing_bytes,omitempty"`                          // the space that it would lack if nothing compressed
+	HeldBytes           uint64                 `protobuf:"varint,4802,opt,name=held_bytes,json=heldBytes,proto3" json:"held_bytes,omitempty"`                                   // kept for thick volumes, and not part of room_bytes
+	SpareBytes          uint64                 `protobuf:"varint,4803,opt,name=spare_bytes,json=spareBytes,proto3" json:"spare_bytes,omitempty"`                                // room that a thin store has allocated already, in addition to file_system_room_bytes
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12095,7 +12200,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12108,7 +12213,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -12300,6 +12405,34 @@ func (x *StoreUsage) GetSideFilesError() string {
 	return ""
 }
 
+func (x *StoreUsage) GetSavedBytes() uint64 {
+	if x != nil {
+		return x.SavedBytes
+	}
+	return 0
+}
+
+func (x *StoreUsage) GetMissingBytes() uint64 {
+	if x != nil {
+		return x.MissingBytes
+	}
+	return 0
+}
+
+func (x *StoreUsage) GetHeldBytes() uint64 {
+	if x != nil {
+		return x.HeldBytes
+	}
+	return 0
+}
+
+func (x *StoreUsage) GetSpareBytes() uint64 {
+	if x != nil {
+		return x.SpareBytes
+	}
+	return 0
+}
+
 type StoreState struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Store              *Store                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
@@ -12315,7 +12448,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12327,7 +12460,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12340,7 +12473,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -12407,7 +12540,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12419,7 +12552,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12432,7 +12565,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -12495,7 +12628,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12507,7 +12640,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12520,7 +12653,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -12557,7 +12690,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12569,7 +12702,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12582,7 +12715,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -12642,7 +12775,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12654,7 +12787,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12667,7 +12800,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -12827,7 +12960,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12839,7 +12972,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12852,7 +12985,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -12876,7 +13009,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12888,7 +13021,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12901,7 +13034,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -12974,13 +13107,15 @@ type RenewReply struct {
 	PendingVms     []*VM                  `protobuf:"bytes,2500,rep,name=pending_vms,json=pendingVms,proto3" json:"pending_vms,omitempty"`        // those of the host with a pending start or stop, and no step
 	StateVersion   uint32                 `protobuf:"varint,2501,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"` // in use; 0 from an older leader
 	MarkClients    bool                   `protobuf:"varint,4701,opt,name=mark_clients,json=markClients,proto3" json:"mark_clients,omitempty"`    // a restore or a revert has voided the host's last MarkClients
+	Compression    bool                   `protobuf:"varint,4800,opt,name=compression,proto3" json:"compression,omitempty"`                       // the cluster's setting
+	ThickShares    []*ThickShare          `protobuf:"bytes,4801,rep,name=thick_shares,json=thickShares,proto3" json:"thick_shares,omitempty"`     // of its stores, while the pool is reserved beyond its capacity
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12992,7 +13127,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13005,7 +13140,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -13190,6 +13325,81 @@ func (x *RenewReply) GetMarkClients() bool {
 	return false
 }
 
+func (x *RenewReply) GetCompression() bool {
+	if x != nil {
+		return x.Compression
+	}
+	return false
+}
+
+func (x *RenewReply) GetThickShares() []*ThickShare {
+	if x != nil {
+		return x.ThickShares
+	}
+	return nil
+}
+
+// ThickShare is a store's part of the space of thick volumes. It holds back what they have not written yet.
+type ThickShare struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Store         []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	PlacedBytes   map[uint64]uint64      `protobuf:"bytes,2,rep,name=placed_bytes,json=placedBytes,proto3" json:"placed_bytes,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // their chunks on this store, by volume
+	UnplacedBytes uint64                 `protobuf:"varint,3,opt,name=unplaced_bytes,json=unplacedBytes,proto3" json:"unplaced_bytes,omitempty"`                                                                      // its share of the chunks that they have yet to allocate
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ThickShare) Reset() {
+	*x = ThickShare{}
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ThickShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ThickShare) ProtoMessage() {}
+
+func (x *ThickShare) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ThickShare.ProtoReflect.Descriptor instead.
+func (*ThickShare) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+}
+
+func (x *ThickShare) GetStore() []byte {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *ThickShare) GetPlacedBytes() map[uint64]uint64 {
+	if x != nil {
+		return x.PlacedBytes
+	}
+	return nil
+}
+
+func (x *ThickShare) GetUnplacedBytes() uint64 {
+	if x != nil {
+		return x.UnplacedBytes
+	}
+	return 0
+}
+
 type NodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TermOnly      bool                   `protobuf:"varint,1,opt,name=term_only,json=termOnly,proto3" json:"term_only,omitempty"` // only id and voting_term are requested
@@ -13203,7 +13413,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13215,7 +13425,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13228,7 +13438,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -13322,7 +13532,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13334,7 +13544,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13347,7 +13557,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *NodeReply) GetId() string {
@@ -13699,7 +13909,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13711,7 +13921,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13724,7 +13934,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *Retry) GetKind() string {
@@ -13772,7 +13982,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13784,7 +13994,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13797,7 +14007,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *Work) GetWhat() string {
@@ -13866,7 +14076,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13878,7 +14088,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13891,7 +14101,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -13922,7 +14132,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13934,7 +14144,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13947,7 +14157,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -14101,7 +14311,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14113,7 +14323,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14126,7 +14336,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -14170,7 +14380,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14182,7 +14392,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14195,7 +14405,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -14237,7 +14447,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14249,7 +14459,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14262,7 +14472,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -14297,7 +14507,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14309,7 +14519,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14322,7 +14532,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -14354,7 +14564,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[132]
+	mi := &file_proto_pb_meta_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14366,7 +14576,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[132]
+	mi := &file_proto_pb_meta_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14379,7 +14589,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{134}
 }
 
 type ElectRequest struct {
@@ -14391,7 +14601,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[133]
+	mi := &file_proto_pb_meta_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14403,7 +14613,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[133]
+	mi := &file_proto_pb_meta_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14416,7 +14626,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{133}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -14438,7 +14648,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[134]
+	mi := &file_proto_pb_meta_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14450,7 +14660,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[134]
+	mi := &file_proto_pb_meta_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14463,7 +14673,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{134}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -14504,7 +14714,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[135]
+	mi := &file_proto_pb_meta_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14516,7 +14726,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[135]
+	mi := &file_proto_pb_meta_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14529,7 +14739,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{135}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -14558,7 +14768,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[136]
+	mi := &file_proto_pb_meta_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14570,7 +14780,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[136]
+	mi := &file_proto_pb_meta_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14583,7 +14793,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{136}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -14623,7 +14833,7 @@ type Layouts_Set struct {
 
 func (x *Layouts_Set) Reset() {
 	*x = Layouts_Set{}
-	mi := &file_proto_pb_meta_proto_msgTypes[142]
+	mi := &file_proto_pb_meta_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14635,7 +14845,7 @@ func (x *Layouts_Set) String() string {
 func (*Layouts_Set) ProtoMessage() {}
 
 func (x *Layouts_Set) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[142]
+	mi := &file_proto_pb_meta_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14742,7 +14952,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xab\x12\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xd0\x12\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -14827,7 +15037,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"comparison\x123\n" +
 	"\alineage\x18\x8c\x15 \x01(\v2\x18.cairn.v1.SubjectLineageR\alineage\x12\x19\n" +
 	"\ahistory\x18\x9a\x17 \x01(\rR\ahistory\x12\"\n" +
-	"\fname_settled\x18\xdc$ \x01(\bR\vnameSettled\x1a7\n" +
+	"\fname_settled\x18\xdc$ \x01(\bR\vnameSettled\x12#\n" +
+	"\funcompressed\x18\xc0% \x01(\bR\funcompressed\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x05\n" +
@@ -15052,7 +15263,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x889\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x81:\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -15070,7 +15281,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"leader_run\x18\xdc$ \x01(\x06B\x04\xf0\xf0\x1b\tR\tleaderRun\x12$\n" +
 	"\n" +
-	"last_admin\x18\xe6$ \x01(\bB\x04\xf0\xf0\x1b\tR\tlastAdmin\x12I\n" +
+	"last_admin\x18\xe6$ \x01(\bB\x04\xf0\xf0\x1b\tR\tlastAdmin\x12(\n" +
+	"\fcredit_bytes\x18\xc1% \x01(\x04B\x04\xf0\xf0\x1b\tR\vcreditBytes\x12I\n" +
 	"\fopen_session\x18\n" +
 	" \x01(\v2\x15.cairn.v1.OpenSessionB\r\x82\xf1\x1b\t\n" +
 	"\a\x01\x02\x03\x04\x05\x06\bH\x00R\vopenSession\x12F\n" +
@@ -15131,7 +15343,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"set_tenant\x183 \x01(\v2\x13.cairn.v1.SetTenantB\a\x82\xf1\x1b\x03\n" +
 	"\x01\x04H\x00R\tsetTenant\x12G\n" +
 	"\rset_retention\x18\xd4\f \x01(\v2\x16.cairn.v1.SetRetentionB\a\x82\xf1\x1b\x03\n" +
-	"\x01\x04H\x00R\fsetRetention\x12C\n" +
+	"\x01\x04H\x00R\fsetRetention\x12M\n" +
+	"\x0fset_compression\x18\xc0% \x01(\v2\x18.cairn.v1.SetCompressionB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\x0esetCompression\x12C\n" +
 	"\ftrust_volume\x184 \x01(\v2\x15.cairn.v1.TrustVolumeB\a\x82\xf1\x1b\x03\n" +
 	"\x01\x04H\x00R\vtrustVolume\x12I\n" +
 	"\x0edropped_copies\x185 \x01(\v2\x17.cairn.v1.DroppedCopiesB\a\x82\xf1\x1b\x03\n" +
@@ -15407,7 +15621,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bchunk_id\x18\x02 \x01(\x04R\achunkId\"R\n" +
 	"\rDroppedCopies\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12+\n" +
-	"\x06copies\x18\x02 \x03(\v2\x13.cairn.v1.ChunkCopyR\x06copies\"\xb8\x03\n" +
+	"\x06copies\x18\x02 \x03(\v2\x13.cairn.v1.ChunkCopyR\x06copies\"\xf9\x03\n" +
 	"\fUpdateVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12>\n" +
 	"\bset_tags\x18\x02 \x03(\v2#.cairn.v1.UpdateVolume.SetTagsEntryR\asetTags\x12\x1f\n" +
@@ -15417,14 +15631,16 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06tenant\x18\xb4\x01 \x01(\tB\x04\xe8\xf0\x1b\x06H\x00R\x06tenant\x88\x01\x01\x12$\n" +
 	"\n" +
 	"wrapped_by\x18\xe6\x01 \x01(\tB\x04\xe8\xf0\x1b\x06R\twrappedBy\x12B\n" +
-	"\aif_tags\x18\xe0\r \x03(\v2\".cairn.v1.UpdateVolume.IfTagsEntryB\x04\xf0\xf0\x1b\aR\x06ifTags\x1a:\n" +
+	"\aif_tags\x18\xe0\r \x03(\v2\".cairn.v1.UpdateVolume.IfTagsEntryB\x04\xf0\xf0\x1b\aR\x06ifTags\x12.\n" +
+	"\funcompressed\x18\xc0% \x01(\bB\x04\xe8\xf0\x1b\tH\x01R\funcompressed\x88\x01\x01\x1a:\n" +
 	"\fSetTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vIfTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
-	"\a_tenant\">\n" +
+	"\a_tenantB\x0f\n" +
+	"\r_uncompressed\">\n" +
 	"\n" +
 	"ShareImage\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
@@ -15532,7 +15748,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x14\n" +
 	"\x05known\x18\x03 \x01(\x04R\x05known\x12\x1a\n" +
-	"\brebooted\x18\x04 \x01(\bR\brebooted\"\x9d\x03\n" +
+	"\brebooted\x18\x04 \x01(\bR\brebooted\"\xc8\x03\n" +
 	"\fCreateVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -15547,7 +15763,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03qos\x18+ \x01(\v2\r.cairn.v1.QosR\x03qos\x12$\n" +
 	"\n" +
 	"wrapped_by\x18\xe6\x01 \x01(\tB\x04\xe8\xf0\x1b\x06R\twrappedBy\x12!\n" +
-	"\boversize\x18\xaa\x06 \x01(\bB\x04\xf0\xf0\x1b\aR\boversize\x1a7\n" +
+	"\boversize\x18\xaa\x06 \x01(\bB\x04\xf0\xf0\x1b\aR\boversize\x12)\n" +
+	"\funcompressed\x18\xc0% \x01(\bB\x04\xe8\xf0\x1b\tR\funcompressed\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +
@@ -15571,7 +15788,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"7\n" +
 	"\fSetRetention\x12'\n" +
-	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\"\xfb\x03\n" +
+	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\" \n" +
+	"\x0eSetCompression\x12\x0e\n" +
+	"\x02on\x18\x01 \x01(\bR\x02on\"\xfb\x03\n" +
 	"\x06Attach\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -15864,7 +16083,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
 	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\x12\x13\n" +
-	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xd1\x0f\n" +
+	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xf4\x0f\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -15885,7 +16104,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"place_host\x18\f \x01(\tR\tplaceHost\x12!\n" +
 	"\fplace_reason\x18\r \x01(\tR\vplaceReason\x12*\n" +
 	"\atenants\x18( \x03(\v2\x10.cairn.v1.TenantR\atenants\x12;\n" +
-	"\x19minimum_retention_seconds\x18\xd4\f \x01(\x03R\x17minimumRetentionSeconds\x12\"\n" +
+	"\x19minimum_retention_seconds\x18\xd4\f \x01(\x03R\x17minimumRetentionSeconds\x12!\n" +
+	"\vcompression\x18\xc0% \x01(\bR\vcompression\x12\"\n" +
 	"\x04pool\x18) \x01(\v2\x0e.cairn.v1.PoolR\x04pool\x12+\n" +
 	"\x06tokens\x18* \x03(\v2\x13.cairn.v1.JoinTokenR\x06tokens\x127\n" +
 	"\vcredentials\x18\x90\r \x03(\v2\x14.cairn.v1.CredentialR\vcredentials\x12\x1a\n" +
@@ -15935,7 +16155,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x83\b\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x8d\t\n" +
 	"\n" +
 	"StoreUsage\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12%\n" +
@@ -15974,7 +16194,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"index_move\x18\xa9\x14 \x01(\tR\tindexMove\x12-\n" +
 	"\x12index_move_blocked\x18\xaa\x14 \x01(\bR\x10indexMoveBlocked\x12)\n" +
-	"\x10side_files_error\x18\xab\x14 \x01(\tR\x0esideFilesError\"H\n" +
+	"\x10side_files_error\x18\xab\x14 \x01(\tR\x0esideFilesError\x12 \n" +
+	"\vsaved_bytes\x18\xc0% \x01(\x04R\n" +
+	"savedBytes\x12$\n" +
+	"\rmissing_bytes\x18\xc1% \x01(\x04R\fmissingBytes\x12\x1e\n" +
+	"\n" +
+	"held_bytes\x18\xc2% \x01(\x04R\theldBytes\x12 \n" +
+	"\vspare_bytes\x18\xc3% \x01(\x04R\n" +
+	"spareBytes\"H\n" +
 	"\tCondition\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\x06\n" +
 	"\x02OK\x10\x01\x12\f\n" +
@@ -16046,7 +16273,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04cpus\x18\x03 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x04 \x01(\x04R\vmemoryBytes\x12\x15\n" +
 	"\x05state\x18\xc4\x13 \x01(\tR\x05state\x12\x19\n" +
-	"\atrouble\x18\xc5\x13 \x01(\tR\atrouble\"\x96\a\n" +
+	"\atrouble\x18\xc5\x13 \x01(\tR\atrouble\"\xf3\a\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -16076,7 +16303,17 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vpending_vms\x18\xc4\x13 \x03(\v2\f.cairn.v1.VMR\n" +
 	"pendingVms\x12$\n" +
 	"\rstate_version\x18\xc5\x13 \x01(\rR\fstateVersion\x12\"\n" +
-	"\fmark_clients\x18\xdd$ \x01(\bR\vmarkClients\"\x9b\x01\n" +
+	"\fmark_clients\x18\xdd$ \x01(\bR\vmarkClients\x12!\n" +
+	"\vcompression\x18\xc0% \x01(\bR\vcompression\x128\n" +
+	"\fthick_shares\x18\xc1% \x03(\v2\x14.cairn.v1.ThickShareR\vthickShares\"\xd3\x01\n" +
+	"\n" +
+	"ThickShare\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\fR\x05store\x12H\n" +
+	"\fplaced_bytes\x18\x02 \x03(\v2%.cairn.v1.ThickShare.PlacedBytesEntryR\vplacedBytes\x12%\n" +
+	"\x0eunplaced_bytes\x18\x03 \x01(\x04R\runplacedBytes\x1a>\n" +
+	"\x10PlacedBytesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x9b\x01\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
@@ -16257,7 +16494,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 149)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 152)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Repair)(0),     // 1: cairn.v1.VolumeHealth.Repair
@@ -16341,222 +16578,225 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*ResizeVolume)(nil),         // 79: cairn.v1.ResizeVolume
 	(*DeleteVolume)(nil),         // 80: cairn.v1.DeleteVolume
 	(*SetRetention)(nil),         // 81: cairn.v1.SetRetention
-	(*Attach)(nil),               // 82: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 83: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 84: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 85: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 86: cairn.v1.ChunkMove
-	(*StoreContents)(nil),        // 87: cairn.v1.StoreContents
-	(*StoredChunk)(nil),          // 88: cairn.v1.StoredChunk
-	(*MoveChunks)(nil),           // 89: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 90: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 91: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 92: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 93: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 94: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 95: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 96: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 97: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 98: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 99: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 100: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 101: cairn.v1.DeleteVMSnapshot
-	(*InPlaceResult)(nil),        // 102: cairn.v1.InPlaceResult
-	(*RollbackVM)(nil),           // 103: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 104: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 105: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 106: cairn.v1.Result
-	(*MemberResult)(nil),         // 107: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 108: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 109: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 110: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 111: cairn.v1.Events
-	(*PlaceVM)(nil),              // 112: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 113: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 114: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 115: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 116: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 117: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 118: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 119: cairn.v1.StoreState
-	(*HostState)(nil),            // 120: cairn.v1.HostState
-	(*Lease)(nil),                // 121: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 122: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 123: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 124: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 125: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 126: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 127: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 128: cairn.v1.NodeReply
-	(*Retry)(nil),                // 129: cairn.v1.Retry
-	(*Work)(nil),                 // 130: cairn.v1.Work
-	(*WatchRequest)(nil),         // 131: cairn.v1.WatchRequest
-	(*Change)(nil),               // 132: cairn.v1.Change
-	(*WatchReply)(nil),           // 133: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 134: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 135: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 136: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 137: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 138: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 139: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 140: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 141: cairn.v1.BackupPiece
-	nil,                          // 142: cairn.v1.Host.LabelsEntry
-	nil,                          // 143: cairn.v1.Host.WrapsEntry
-	nil,                          // 144: cairn.v1.Volume.TagsEntry
-	nil,                          // 145: cairn.v1.VM.RolesEntry
-	nil,                          // 146: cairn.v1.VM.TransportsEntry
-	(*Layouts_Set)(nil),          // 147: cairn.v1.Layouts.Set
-	nil,                          // 148: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 149: cairn.v1.UpdateVolume.IfTagsEntry
-	nil,                          // 150: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 151: cairn.v1.DeleteVolume.IfTagsEntry
-	nil,                          // 152: cairn.v1.InPlaceResult.BackupsEntry
-	nil,                          // 153: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 154: cairn.v1.Disk
-	(*HostPromise)(nil),          // 155: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 156: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 157: cairn.v1.ReplicaMark
-	(*LateReplica)(nil),          // 158: cairn.v1.LateReplica
-	(*Layer)(nil),                // 159: cairn.v1.Layer
-	(*Origin)(nil),               // 160: cairn.v1.Origin
-	(*Comparison)(nil),           // 161: cairn.v1.Comparison
-	(*SubjectLineage)(nil),       // 162: cairn.v1.SubjectLineage
-	(*VMNeeds)(nil),              // 163: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 164: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 165: cairn.v1.NIC
-	(*VMHardware)(nil),           // 166: cairn.v1.VMHardware
-	(*StopOrder)(nil),            // 167: cairn.v1.StopOrder
-	(*TaskAttempt)(nil),          // 168: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 169: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 170: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 171: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 172: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 173: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 174: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 175: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 176: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 177: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 178: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 179: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 180: cairn.v1.DescribeStore
-	(*DiscardDiverged)(nil),      // 181: cairn.v1.DiscardDiverged
-	(*ChangeTrust)(nil),          // 182: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 183: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 184: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 185: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 186: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 187: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 188: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 189: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 190: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 191: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 192: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 193: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 194: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 195: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 196: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 197: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 198: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 199: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 200: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 201: cairn.v1.SchedulePolicy
-	(*DemoteSubject)(nil),        // 202: cairn.v1.DemoteSubject
-	(*PromoteStandby)(nil),       // 203: cairn.v1.PromoteStandby
-	(*DeleteStandby)(nil),        // 204: cairn.v1.DeleteStandby
-	(*PutNotifyTarget)(nil),      // 205: cairn.v1.PutNotifyTarget
-	(*DeleteNotifyTarget)(nil),   // 206: cairn.v1.DeleteNotifyTarget
-	(*SignOn)(nil),               // 207: cairn.v1.SignOn
-	(*RecordRequest)(nil),        // 208: cairn.v1.RecordRequest
-	(*LockObject)(nil),           // 209: cairn.v1.LockObject
-	(*Join)(nil),                 // 210: cairn.v1.Join
-	(*KeyChange)(nil),            // 211: cairn.v1.KeyChange
-	(*Trust)(nil),                // 212: cairn.v1.Trust
-	(*StoreKnowledge)(nil),       // 213: cairn.v1.StoreKnowledge
-	(*Cut)(nil),                  // 214: cairn.v1.Cut
-	(*Grant)(nil),                // 215: cairn.v1.Grant
-	(*Task)(nil),                 // 216: cairn.v1.Task
-	(*Protection)(nil),           // 217: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 218: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 219: cairn.v1.RepositoryCondition
-	(*Standby)(nil),              // 220: cairn.v1.Standby
-	(*Reason)(nil),               // 221: cairn.v1.Reason
-	(*RequestRecord)(nil),        // 222: cairn.v1.RequestRecord
-	(*LayersOf)(nil),             // 223: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 224: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 225: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 226: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 227: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 228: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 229: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 230: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 231: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 232: cairn.v1.Network
-	(*Repository)(nil),           // 233: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 234: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 235: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 236: cairn.v1.Witnesses
-	(*NotifyTarget)(nil),         // 237: cairn.v1.NotifyTarget
-	(*Moment)(nil),               // 238: cairn.v1.Moment
-	(*Eras)(nil),                 // 239: cairn.v1.Eras
-	(*DiskHealth)(nil),           // 240: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 241: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 242: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 243: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 244: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 245: cairn.v1.Paces
-	(*Delivery)(nil),             // 246: cairn.v1.Delivery
-	(*JoinRequest)(nil),          // 247: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 248: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 249: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 250: cairn.v1.ChangeKeyReply
+	(*SetCompression)(nil),       // 82: cairn.v1.SetCompression
+	(*Attach)(nil),               // 83: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 84: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 85: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 86: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 87: cairn.v1.ChunkMove
+	(*StoreContents)(nil),        // 88: cairn.v1.StoreContents
+	(*StoredChunk)(nil),          // 89: cairn.v1.StoredChunk
+	(*MoveChunks)(nil),           // 90: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 91: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 92: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 93: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 94: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 95: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 96: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 97: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 98: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 99: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 100: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 101: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 102: cairn.v1.DeleteVMSnapshot
+	(*InPlaceResult)(nil),        // 103: cairn.v1.InPlaceResult
+	(*RollbackVM)(nil),           // 104: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 105: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 106: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 107: cairn.v1.Result
+	(*MemberResult)(nil),         // 108: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 109: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 110: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 111: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 112: cairn.v1.Events
+	(*PlaceVM)(nil),              // 113: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 114: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 115: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 116: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 117: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 118: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 119: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 120: cairn.v1.StoreState
+	(*HostState)(nil),            // 121: cairn.v1.HostState
+	(*Lease)(nil),                // 122: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 123: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 124: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 125: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 126: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 127: cairn.v1.RenewReply
+	(*ThickShare)(nil),           // 128: cairn.v1.ThickShare
+	(*NodeRequest)(nil),          // 129: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 130: cairn.v1.NodeReply
+	(*Retry)(nil),                // 131: cairn.v1.Retry
+	(*Work)(nil),                 // 132: cairn.v1.Work
+	(*WatchRequest)(nil),         // 133: cairn.v1.WatchRequest
+	(*Change)(nil),               // 134: cairn.v1.Change
+	(*WatchReply)(nil),           // 135: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 136: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 137: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 138: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 139: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 140: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 141: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 142: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 143: cairn.v1.BackupPiece
+	nil,                          // 144: cairn.v1.Host.LabelsEntry
+	nil,                          // 145: cairn.v1.Host.WrapsEntry
+	nil,                          // 146: cairn.v1.Volume.TagsEntry
+	nil,                          // 147: cairn.v1.VM.RolesEntry
+	nil,                          // 148: cairn.v1.VM.TransportsEntry
+	(*Layouts_Set)(nil),          // 149: cairn.v1.Layouts.Set
+	nil,                          // 150: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 151: cairn.v1.UpdateVolume.IfTagsEntry
+	nil,                          // 152: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 153: cairn.v1.DeleteVolume.IfTagsEntry
+	nil,                          // 154: cairn.v1.InPlaceResult.BackupsEntry
+	nil,                          // 155: cairn.v1.QueryReply.KeyFingerprintsEntry
+	nil,                          // 156: cairn.v1.ThickShare.PlacedBytesEntry
+	(*Disk)(nil),                 // 157: cairn.v1.Disk
+	(*HostPromise)(nil),          // 158: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 159: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 160: cairn.v1.ReplicaMark
+	(*LateReplica)(nil),          // 161: cairn.v1.LateReplica
+	(*Layer)(nil),                // 162: cairn.v1.Layer
+	(*Origin)(nil),               // 163: cairn.v1.Origin
+	(*Comparison)(nil),           // 164: cairn.v1.Comparison
+	(*SubjectLineage)(nil),       // 165: cairn.v1.SubjectLineage
+	(*VMNeeds)(nil),              // 166: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 167: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 168: cairn.v1.NIC
+	(*VMHardware)(nil),           // 169: cairn.v1.VMHardware
+	(*StopOrder)(nil),            // 170: cairn.v1.StopOrder
+	(*TaskAttempt)(nil),          // 171: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 172: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 173: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 174: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 175: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 176: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 177: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 178: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 179: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 180: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 181: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 182: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 183: cairn.v1.DescribeStore
+	(*DiscardDiverged)(nil),      // 184: cairn.v1.DiscardDiverged
+	(*ChangeTrust)(nil),          // 185: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 186: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 187: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 188: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 189: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 190: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 191: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 192: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 193: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 194: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 195: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 196: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 197: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 198: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 199: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 200: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 201: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 202: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 203: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 204: cairn.v1.SchedulePolicy
+	(*DemoteSubject)(nil),        // 205: cairn.v1.DemoteSubject
+	(*PromoteStandby)(nil),       // 206: cairn.v1.PromoteStandby
+	(*DeleteStandby)(nil),        // 207: cairn.v1.DeleteStandby
+	(*PutNotifyTarget)(nil),      // 208: cairn.v1.PutNotifyTarget
+	(*DeleteNotifyTarget)(nil),   // 209: cairn.v1.DeleteNotifyTarget
+	(*SignOn)(nil),               // 210: cairn.v1.SignOn
+	(*RecordRequest)(nil),        // 211: cairn.v1.RecordRequest
+	(*LockObject)(nil),           // 212: cairn.v1.LockObject
+	(*Join)(nil),                 // 213: cairn.v1.Join
+	(*KeyChange)(nil),            // 214: cairn.v1.KeyChange
+	(*Trust)(nil),                // 215: cairn.v1.Trust
+	(*StoreKnowledge)(nil),       // 216: cairn.v1.StoreKnowledge
+	(*Cut)(nil),                  // 217: cairn.v1.Cut
+	(*Grant)(nil),                // 218: cairn.v1.Grant
+	(*Task)(nil),                 // 219: cairn.v1.Task
+	(*Protection)(nil),           // 220: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 221: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 222: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 223: cairn.v1.Standby
+	(*Reason)(nil),               // 224: cairn.v1.Reason
+	(*RequestRecord)(nil),        // 225: cairn.v1.RequestRecord
+	(*LayersOf)(nil),             // 226: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 227: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 228: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 229: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 230: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 231: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 232: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 233: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 234: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 235: cairn.v1.Network
+	(*Repository)(nil),           // 236: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 237: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 238: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 239: cairn.v1.Witnesses
+	(*NotifyTarget)(nil),         // 240: cairn.v1.NotifyTarget
+	(*Moment)(nil),               // 241: cairn.v1.Moment
+	(*Eras)(nil),                 // 242: cairn.v1.Eras
+	(*DiskHealth)(nil),           // 243: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 244: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 245: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 246: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 247: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 248: cairn.v1.Paces
+	(*Delivery)(nil),             // 249: cairn.v1.Delivery
+	(*JoinRequest)(nil),          // 250: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 251: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 252: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 253: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	154, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	142, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	155, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	143, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	156, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	157, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
-	158, // 6: cairn.v1.Member.late:type_name -> cairn.v1.LateReplica
+	157, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	144, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	158, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	145, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	159, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	160, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	161, // 6: cairn.v1.Member.late:type_name -> cairn.v1.LateReplica
 	0,   // 7: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	11,  // 8: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	9,   // 9: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	144, // 10: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	146, // 10: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	16,  // 11: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	159, // 12: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	160, // 13: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	162, // 12: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	163, // 13: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	14,  // 14: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	13,  // 15: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	16,  // 16: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
 	40,  // 17: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
 	15,  // 18: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
-	161, // 19: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
-	162, // 20: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
+	164, // 19: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
+	165, // 20: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
 	2,   // 21: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
 	1,   // 22: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
 	41,  // 23: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
-	163, // 24: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	164, // 25: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	165, // 26: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	145, // 27: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	166, // 24: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	167, // 25: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	168, // 26: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	147, // 27: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	22,  // 28: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	146, // 29: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	166, // 30: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	148, // 29: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	169, // 30: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	21,  // 31: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	167, // 32: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
+	170, // 32: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
 	20,  // 33: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	24,  // 34: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	162, // 35: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
+	165, // 35: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
 	20,  // 36: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
 	24,  // 37: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
 	27,  // 38: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
 	31,  // 39: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	32,  // 40: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	32,  // 41: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	168, // 42: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	169, // 43: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	102, // 44: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
+	171, // 42: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	172, // 43: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	103, // 44: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
 	68,  // 45: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	69,  // 46: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
 	71,  // 47: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
@@ -16564,12 +16804,12 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	78,  // 49: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
 	79,  // 50: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
 	80,  // 51: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	82,  // 52: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	91,  // 53: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	93,  // 54: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	96,  // 55: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	97,  // 56: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	98,  // 57: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	83,  // 52: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	92,  // 53: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	94,  // 54: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	97,  // 55: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	98,  // 56: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	99,  // 57: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
 	67,  // 58: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
 	44,  // 59: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
 	45,  // 60: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
@@ -16585,263 +16825,266 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	58,  // 70: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
 	63,  // 71: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
 	81,  // 72: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
-	64,  // 73: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	56,  // 74: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	89,  // 75: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	90,  // 76: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	85,  // 77: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	170, // 78: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	171, // 79: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	172, // 80: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	173, // 81: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	174, // 82: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	175, // 83: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	176, // 84: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	177, // 85: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	94,  // 86: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	178, // 87: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	179, // 88: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	42,  // 89: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	43,  // 90: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	74,  // 91: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	180, // 92: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	77,  // 93: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	84,  // 94: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	181, // 95: cairn.v1.Command.discard_diverged:type_name -> cairn.v1.DiscardDiverged
-	38,  // 96: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	92,  // 97: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	39,  // 98: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	62,  // 99: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	182, // 100: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	183, // 101: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	184, // 102: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	185, // 103: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	186, // 104: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	187, // 105: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	36,  // 106: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	37,  // 107: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	35,  // 108: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	34,  // 109: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	59,  // 110: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	60,  // 111: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	70,  // 112: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	188, // 113: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	189, // 114: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	190, // 115: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	191, // 116: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	192, // 117: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	193, // 118: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	100, // 119: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	101, // 120: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	103, // 121: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	104, // 122: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	99,  // 123: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	194, // 124: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	195, // 125: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	196, // 126: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	197, // 127: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	198, // 128: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	199, // 129: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	200, // 130: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	201, // 131: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	202, // 132: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
-	203, // 133: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
-	204, // 134: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
-	205, // 135: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
-	206, // 136: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
-	207, // 137: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
-	208, // 138: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
-	209, // 139: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
-	75,  // 140: cairn.v1.Command.mark_clients:type_name -> cairn.v1.MarkClients
-	147, // 141: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
-	27,  // 142: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	73,  // 143: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	50,  // 144: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	7,   // 145: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	161, // 146: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	210, // 147: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	211, // 148: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	212, // 149: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	55,  // 150: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	148, // 151: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	16,  // 152: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	149, // 153: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	61,  // 154: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	66,  // 155: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	65,  // 156: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	12,  // 157: cairn.v1.TrustVolume.adopt:type_name -> cairn.v1.Volume
-	159, // 158: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	10,  // 159: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	12,  // 160: cairn.v1.FoundVolume.record:type_name -> cairn.v1.Volume
-	8,   // 161: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	5,   // 162: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	72,  // 163: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	213, // 164: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
-	73,  // 165: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	150, // 166: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	16,  // 167: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	76,  // 168: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	151, // 169: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	168, // 170: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	83,  // 171: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	10,  // 172: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	157, // 173: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	85,  // 174: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	178, // 175: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	3,   // 176: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	88,  // 177: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	86,  // 178: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	157, // 179: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	157, // 180: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	10,  // 181: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	10,  // 182: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	10,  // 183: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	10,  // 184: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	157, // 185: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	95,  // 186: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	20,  // 187: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	171, // 188: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	152, // 189: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
-	20,  // 190: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	214, // 191: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	173, // 192: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	76,  // 193: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	57,  // 194: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	97,  // 195: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	12,  // 196: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	10,  // 197: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	107, // 198: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	20,  // 199: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	12,  // 200: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	215, // 201: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	216, // 202: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	23,  // 203: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	25,  // 204: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	217, // 205: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	218, // 206: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	219, // 207: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	220, // 208: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
-	221, // 209: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	222, // 210: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
-	110, // 211: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	111, // 212: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	112, // 213: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	223, // 214: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	224, // 215: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	109, // 216: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	105, // 217: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	225, // 218: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	226, // 219: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	227, // 220: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	228, // 221: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	168, // 222: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	215, // 223: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 224: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 225: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	120, // 226: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 227: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 228: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	128, // 229: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 230: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 231: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 232: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	229, // 233: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	55,  // 234: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	230, // 235: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	117, // 236: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	231, // 237: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	116, // 238: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	114, // 239: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	212, // 240: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	215, // 241: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	232, // 242: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 243: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 244: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	216, // 245: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	233, // 246: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	234, // 247: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	235, // 248: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	236, // 249: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	130, // 250: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	153, // 251: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	237, // 252: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
-	238, // 253: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
-	239, // 254: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
-	10,  // 255: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 256: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 257: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	154, // 258: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	240, // 259: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 260: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 261: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	118, // 262: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 263: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	119, // 264: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	121, // 265: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	121, // 266: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	118, // 267: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	241, // 268: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	122, // 269: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	168, // 270: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	124, // 271: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	242, // 272: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	87,  // 273: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	243, // 274: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	125, // 275: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	121, // 276: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 277: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 278: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	244, // 279: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	212, // 280: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	215, // 281: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	121, // 282: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	168, // 283: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 284: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	245, // 285: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 286: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	128, // 287: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	128, // 288: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 289: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	130, // 290: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	134, // 291: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	246, // 292: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
-	129, // 293: cairn.v1.NodeReply.retries:type_name -> cairn.v1.Retry
-	132, // 294: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	128, // 295: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	168, // 296: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	33,  // 297: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	108, // 298: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	108, // 299: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	123, // 300: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	127, // 301: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	131, // 302: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	135, // 303: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	136, // 304: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	137, // 305: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	138, // 306: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	247, // 307: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	248, // 308: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	140, // 309: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	29,  // 310: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
-	106, // 311: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	113, // 312: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	115, // 313: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	126, // 314: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	128, // 315: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	133, // 316: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	139, // 317: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	139, // 318: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	139, // 319: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	139, // 320: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	249, // 321: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	250, // 322: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	141, // 323: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	30,  // 324: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
-	311, // [311:325] is the sub-list for method output_type
-	297, // [297:311] is the sub-list for method input_type
-	297, // [297:297] is the sub-list for extension type_name
-	297, // [297:297] is the sub-list for extension extendee
-	0,   // [0:297] is the sub-list for field type_name
+	82,  // 73: cairn.v1.Command.set_compression:type_name -> cairn.v1.SetCompression
+	64,  // 74: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	56,  // 75: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	90,  // 76: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	91,  // 77: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	86,  // 78: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	173, // 79: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	174, // 80: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	175, // 81: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	176, // 82: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	177, // 83: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	178, // 84: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	179, // 85: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	180, // 86: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	95,  // 87: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	181, // 88: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	182, // 89: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	42,  // 90: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	43,  // 91: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	74,  // 92: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	183, // 93: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	77,  // 94: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	85,  // 95: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	184, // 96: cairn.v1.Command.discard_diverged:type_name -> cairn.v1.DiscardDiverged
+	38,  // 97: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	93,  // 98: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	39,  // 99: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	62,  // 100: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	185, // 101: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	186, // 102: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	187, // 103: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	188, // 104: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	189, // 105: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	190, // 106: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	36,  // 107: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	37,  // 108: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	35,  // 109: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	34,  // 110: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	59,  // 111: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	60,  // 112: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	70,  // 113: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	191, // 114: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	192, // 115: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	193, // 116: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	194, // 117: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	195, // 118: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	196, // 119: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	101, // 120: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	102, // 121: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	104, // 122: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	105, // 123: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	100, // 124: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	197, // 125: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	198, // 126: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	199, // 127: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	200, // 128: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	201, // 129: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	202, // 130: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	203, // 131: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	204, // 132: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	205, // 133: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
+	206, // 134: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
+	207, // 135: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
+	208, // 136: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
+	209, // 137: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
+	210, // 138: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
+	211, // 139: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
+	212, // 140: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
+	75,  // 141: cairn.v1.Command.mark_clients:type_name -> cairn.v1.MarkClients
+	149, // 142: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	27,  // 143: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	73,  // 144: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	50,  // 145: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	7,   // 146: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
+	164, // 147: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	213, // 148: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	214, // 149: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	215, // 150: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	55,  // 151: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	150, // 152: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	16,  // 153: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	151, // 154: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	61,  // 155: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	66,  // 156: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	65,  // 157: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	12,  // 158: cairn.v1.TrustVolume.adopt:type_name -> cairn.v1.Volume
+	162, // 159: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	10,  // 160: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	12,  // 161: cairn.v1.FoundVolume.record:type_name -> cairn.v1.Volume
+	8,   // 162: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	5,   // 163: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	72,  // 164: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	216, // 165: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
+	73,  // 166: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	152, // 167: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	16,  // 168: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	76,  // 169: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	153, // 170: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	171, // 171: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	84,  // 172: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	10,  // 173: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	160, // 174: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	86,  // 175: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	181, // 176: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	3,   // 177: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	89,  // 178: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	87,  // 179: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	160, // 180: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	160, // 181: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	10,  // 182: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	10,  // 183: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	10,  // 184: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	10,  // 185: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	160, // 186: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	96,  // 187: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	20,  // 188: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	174, // 189: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	154, // 190: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	20,  // 191: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
+	217, // 192: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	176, // 193: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	76,  // 194: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	57,  // 195: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	98,  // 196: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	12,  // 197: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	10,  // 198: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	108, // 199: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	20,  // 200: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	12,  // 201: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	218, // 202: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	219, // 203: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	23,  // 204: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	25,  // 205: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	220, // 206: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	221, // 207: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	222, // 208: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	223, // 209: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	224, // 210: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	225, // 211: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
+	111, // 212: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	112, // 213: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	113, // 214: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	226, // 215: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	227, // 216: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	110, // 217: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	106, // 218: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	228, // 219: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	229, // 220: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	230, // 221: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	231, // 222: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	171, // 223: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	218, // 224: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 225: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 226: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	121, // 227: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 228: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 229: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	130, // 230: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 231: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 232: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 233: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	232, // 234: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	55,  // 235: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	233, // 236: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	118, // 237: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	234, // 238: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	117, // 239: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	115, // 240: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	215, // 241: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	218, // 242: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	235, // 243: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 244: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 245: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	219, // 246: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	236, // 247: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	237, // 248: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	238, // 249: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	239, // 250: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	132, // 251: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	155, // 252: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	240, // 253: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
+	241, // 254: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
+	242, // 255: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
+	10,  // 256: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 257: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 258: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	157, // 259: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	243, // 260: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 261: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 262: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	119, // 263: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 264: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	120, // 265: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	122, // 266: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	122, // 267: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	119, // 268: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	244, // 269: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	123, // 270: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	171, // 271: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	125, // 272: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	245, // 273: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	88,  // 274: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	246, // 275: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	126, // 276: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	122, // 277: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 278: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 279: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	247, // 280: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	215, // 281: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	218, // 282: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	122, // 283: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	171, // 284: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 285: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	248, // 286: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 287: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	128, // 288: cairn.v1.RenewReply.thick_shares:type_name -> cairn.v1.ThickShare
+	156, // 289: cairn.v1.ThickShare.placed_bytes:type_name -> cairn.v1.ThickShare.PlacedBytesEntry
+	130, // 290: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	130, // 291: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 292: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	132, // 293: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	136, // 294: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	249, // 295: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
+	131, // 296: cairn.v1.NodeReply.retries:type_name -> cairn.v1.Retry
+	134, // 297: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	130, // 298: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	171, // 299: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	33,  // 300: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	109, // 301: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	109, // 302: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	124, // 303: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	129, // 304: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	133, // 305: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	137, // 306: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	138, // 307: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	139, // 308: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	140, // 309: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	250, // 310: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	251, // 311: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	142, // 312: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	29,  // 313: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
+	107, // 314: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	114, // 315: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	116, // 316: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	127, // 317: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	130, // 318: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	135, // 319: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	141, // 320: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	141, // 321: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	141, // 322: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	141, // 323: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	252, // 324: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	253, // 325: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	143, // 326: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	30,  // 327: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
+	314, // [314:328] is the sub-list for method output_type
+	300, // [300:314] is the sub-list for method input_type
+	300, // [300:300] is the sub-list for extension type_name
+	300, // [300:300] is the sub-list for extension extendee
+	0,   // [0:300] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -16904,6 +17147,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_ShareImage)(nil),
 		(*Command_SetTenant)(nil),
 		(*Command_SetRetention)(nil),
+		(*Command_SetCompression)(nil),
 		(*Command_TrustVolume)(nil),
 		(*Command_DroppedCopies)(nil),
 		(*Command_MoveChunks)(nil),
@@ -16976,8 +17220,8 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[52].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[58].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[83].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[103].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[84].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[104].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -17005,8 +17249,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_SharedImages)(nil),
 		(*QueryRequest_NotifyTargets)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[113].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[127].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[114].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[129].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -17022,7 +17266,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   149,
+			NumMessages:   152,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -17,8 +17,9 @@ import (
 
 // neverRefused gives the reason for each operation whose handler cannot fail.
 var neverRefused = map[string]string{
-	"change_members": "each of its changes has a status of its own",
-	"resume_tasks":   "it does nothing unless tasks are paused",
+	"set_compression": "both values are valid",
+	"change_members":  "each of its changes has a status of its own",
+	"resume_tasks":    "it does nothing unless tasks are paused",
 }
 
 // A use is a field, or an operation, in a command that was accepted or refused.
