@@ -77,8 +77,9 @@ type Host struct {
 	restores            *restores.Filter
 	hadSocket           atomic.Bool // it has listened at cfg.NBD
 	progress            *restores.Progress
-	uuid                atomic.Pointer[string] // the cluster's id; nil until it has one
-	stateVersion        atomic.Uint32          // that the cluster uses; 0 until it is known
+	uuid                atomic.Pointer[string]            // the cluster's id; nil until it has one
+	stateVersion        atomic.Uint32                     // that the cluster uses; 0 until it is known
+	compression         atomic.Pointer[compressionOrders] // nil until the first heartbeat
 	disks               disks
 	start               *diskStart
 	timing              diskTiming

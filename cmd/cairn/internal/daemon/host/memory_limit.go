@@ -82,7 +82,8 @@ func (h *Host) keepMemoryShared(ctx context.Context) {
 	}
 }
 
-// shareMemory divides what is left of the directories' share among the stores, by their free space.
+// shareMemory divides what is left of the directories' share among the stores, by the data that their free
+// space takes. With compression, that is up to three times its size.
 func (h *Host) shareMemory() {
 	if h.cfg.MemoryLimitBytes == 0 {
 		return
@@ -96,7 +97,7 @@ func (h *Host) shareMemory() {
 		left -= min(left, held[i])
 		cached += u.IndexBytes
 		if stopped(s) == "" {
-			free[i] = float64(max(u.CapacityBytes-min(u.CapacityBytes, u.LiveBytes), u.CapacityBytes/100))
+			free[i] = float64(max(u.CapacityBytes-min(u.CapacityBytes, u.OccupiedBytes), u.CapacityBytes/100)) * ratioOf(u)
 			allFree += free[i]
 		}
 	}

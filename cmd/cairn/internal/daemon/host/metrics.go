@@ -27,7 +27,9 @@ func hostMetrics(h *Host) metrics.Collect {
 			emit(metrics.StoreOldest.Of(s.OldestOperation().Seconds(), id))
 			s.diskMetrics(emit)
 			for f, v := range map[metrics.Family]float64{
-				metrics.StoreFull: float64(u.LiveBytes) / float64(u.CapacityBytes), metrics.StoreLog: float64(u.LogBytes), metrics.StoreCopied: float64(u.CopiedBytes), metrics.StoreAmp: u.WriteAmplification(),
+				metrics.StoreOccupied: float64(u.OccupiedBytes), metrics.StoreRatio: ratioOf(u), metrics.StoreSaved: float64(reported.SavedBytes),
+				metrics.StoreMissing: float64(reported.MissingBytes), metrics.StoreBacklog: float64(u.BacklogBytes), metrics.StoreHeld: float64(u.HeldBytes),
+				metrics.StoreFull: float64(u.OccupiedBytes) / float64(u.CapacityBytes), metrics.StoreLog: float64(u.LogBytes), metrics.StoreCopied: float64(u.CopiedBytes), metrics.StoreAmp: u.WriteAmplification(),
 				metrics.StoreDebt: float64(u.DebtBytes), metrics.StoreFree: float64(u.FreeSegments), metrics.StoreSums: float64(s.checksumErrors()), metrics.StoreBad: float64(len(s.BadBlocks())),
 				metrics.StoreScrubAge: s.ScrubAge().Seconds(), metrics.StoreIndex: float64(u.IndexBytes), metrics.StoreMisses: float64(u.IndexMisses), metrics.StoreLag: float64(u.CheckpointLag),
 				metrics.StoreIndexDisk: float64(u.IndexDiskBytes), metrics.StoreIndexWritten: float64(u.IndexWrittenBytes)} {

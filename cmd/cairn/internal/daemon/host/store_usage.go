@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -19,13 +20,13 @@ import (
 // system, whose free space is divided among this host's stores on it.
 func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 	u, m := s.Usage(), s.mark()
-	out := &pb.StoreUsage{Store: m.Store, Run: m.Run, Lsn: m.Lsn, CapacityBytes: u.CapacityBytes, UsedBytes: u.UsedBytes, LiveBytes: u.LiveBytes, State: u.State,
+	out := &pb.StoreUsage{Store: m.Store, Run: m.Run, Lsn: m.Lsn, CapacityBytes: u.CapacityBytes, UsedBytes: u.UsedBytes, LiveBytes: u.OccupiedBytes, State: u.State,
 		Disk: s.disk(), Health: s.driveHealth(), RoomBytes: &u.RoomBytes, RoomBelow: u.NoSpace && !u.Failed, Condition: conditionOf(u)}
 	if damaged := s.damaged.Load(); damaged != nil {
 		out.DamagedVolumes = *damaged
 	}
 	out.RawBytes, out.UsableBytes, out.RoomMemory, out.TableFull = u.RawBytes, u.UsableBytes, u.RoomByMemory, u.TableFull
-	out.IndexBytes = u.IndexDiskBytes
+	out.IndexBytes, out.SavedBytes, out.HeldBytes, out.SpareBytes = u.IndexDiskBytes, u.LiveBytes-u.OccupiedBytes, u.HeldBytes, u.SpareBytes
 	out.SideFilesError = s.sideFiles.problem(h.timing.sideFiles)
 	syncs := s.syncs.report()
 	out.SyncUs, out.SyncsIdle = uint64(syncs.usual.Microseconds()), syncs.idle
@@ -38,21 +39,30 @@ func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 	default:
 		out.Stalled = s.stalled.Load()
 	}
-	mine := s.Below()
-	if mine == nil {
-		return out
+	if mine := s.Below(); mine != nil {
+		out.FileSystem, out.FileSystemRoomBytes = fileSystemID(mine.FS), mine.Free/100*thinDataPercent
+		if left := h.shareOf(mine) + u.SpareBytes; left < u.RoomBytes {
+			*out.RoomBytes, out.RoomBelow, out.RoomMemory = left, true, false
+		}
 	}
+	free := *out.RoomBytes
+	if out.RoomMemory { // a block that no longer compresses needs no more memory
+		open := u.CapacityBytes - u.CapacityBytes/20
+		free = open - min(open, u.OccupiedBytes+u.HeldBytes)
+	}
+	out.MissingBytes = out.SavedBytes - min(out.SavedBytes, free)
+	return out
+}
+
+// shareOf returns the new data that a file system takes for each of this host's stores on it.
+func (h *Host) shareOf(fs *mount.Below) uint64 {
 	sharers := uint64(0)
-	for _, o := range h.stores {
-		if b := o.Below(); b != nil && b.FS == mine.FS {
+	for _, o := range h.inUse.all() {
+		if b := o.Below(); b != nil && b.FS == fs.FS {
 			sharers++
 		}
 	}
-	out.FileSystem, out.FileSystemRoomBytes = fileSystemID(mine.FS), mine.Free/100*thinDataPercent
-	if left := out.FileSystemRoomBytes / max(sharers, 1); left < u.RoomBytes {
-		*out.RoomBytes, out.RoomBelow, out.RoomMemory = left, true, false
-	}
-	return out
+	return fs.Free / 100 * thinDataPercent / max(sharers, 1)
 }
 
 // thinDataPercent is how much of a file system's free space becomes data. A thin store also allocates a
@@ -77,6 +87,11 @@ func (h *Host) contents() (out []*pb.StoreContents) {
 		out = append(out, s.Contents(rand.Uint64()))
 	}
 	return out
+}
+
+// ratioOf returns a store's compression ratio, from 1 to 3.
+func ratioOf(u store.Usage) float64 {
+	return max(1, float64(u.LiveBytes)/float64(max(u.OccupiedBytes, 1)))
 }
 
 func conditionOf(u store.Usage) pb.StoreUsage_Condition {

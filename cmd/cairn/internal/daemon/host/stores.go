@@ -42,6 +42,8 @@ type hostStore struct {
 	atPath    storePath
 	records   storeRecords
 
+	compression storeCompression
+
 	file     *disk.File
 	syncs    syncHistory
 	looks    lateLooks    // belongs to watchDelays
@@ -145,6 +147,7 @@ func (h *Host) stepStore(ctx context.Context, s *hostStore) {
 		if h.hasEras() {
 			s.ExcludeOldReleases()
 		}
+		h.steerCompression(s)
 		s.Advance(time.Since(start))
 		h.recordStore(s)
 		if every = stepEvery; s.Rests(time.Since(start)) {

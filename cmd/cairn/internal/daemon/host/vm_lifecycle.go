@@ -153,6 +153,7 @@ func (h *Host) fillHeartbeat(req *pb.RenewRequest) {
 // heard passes on the work that a heartbeat's reply assigns.
 func (h *Host) heard(rep *pb.RenewReply) {
 	h.stateVersion.Store(rep.StateVersion)
+	h.compression.Store(&compressionOrders{rep.Compression, rep.ThickShares})
 	h.marks.heard(rep)
 	h.keeper.Heard(rep)
 	h.worker.assign(rep.Tasks)

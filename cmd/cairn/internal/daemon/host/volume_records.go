@@ -1,5 +1,5 @@
 // This file keeps the volume records in this host's stores up to date, for `cairn store rescue`. A command
-// that changes one asks for it at once, and waits.
+// that changes one asks for it at once, and waits. The same passes find out which volumes may be compressed.
 
 package host
 
@@ -91,7 +91,7 @@ type recordRest struct {
 // covers reports whether a volume's changes can wait.
 func (r recordRest) covers(v *pb.Volume) bool {
 	strip := func(v *pb.Volume) *pb.Volume {
-		v = rescue.Essentials(v)
+		v = essentials(v)
 		v.Revision, v.ChunkCount = 0, 0
 		for _, m := range v.Members {
 			m.Mark = nil
@@ -233,6 +233,9 @@ func (r *volumeRecords) pass(ctx context.Context) {
 			r.h.log.Warn("cannot update a volume's record for `cairn store rescue`; will retry", "volume", id, "err", err)
 		}
 	}
+	for _, s := range r.h.stores {
+		s.compression.publish(s.records.known)
+	}
 }
 
 // rests reports whether a volume's update has to wait.
@@ -281,6 +284,9 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 				err = recordPurge(ctx, meta, id, only)
 			}
 			return err
+		}
+		for s := range stored {
+			s.compression.note(rec.Volume)
 		}
 		maps.DeleteFunc(stored, func(_ *hostStore, v *pb.Volume) bool { return proto.Equal(v, rec.Volume) })
 	}
@@ -341,6 +347,13 @@ func callForRecord(s *hostStore, f func() error) error {
 	}
 }
 
+// essentials returns the part of a volume's row that belongs in a record.
+func essentials(v *pb.Volume) *pb.Volume {
+	out := rescue.Essentials(v)
+	out.Uncompressed = v.Uncompressed
+	return out
+}
+
 // describeVolume fills a record from the metadata. It returns false for a volume that is unknown, or closed after
 // a restore of the metadata: its old record is then the better one.
 func describeVolume(ctx context.Context, meta querier, id ids.VolumeID, withChunks bool, rec *rescue.Record) (bool, error) {
@@ -354,7 +367,7 @@ func describeVolume(ctx context.Context, meta querier, id ids.VolumeID, withChun
 	if err != nil || rep.Volumes[0].RestoredUnixNs > 0 {
 		return false, err
 	}
-	v := rescue.Essentials(rep.Volumes[0])
+	v := essentials(rep.Volumes[0])
 	rec.Cluster, rec.Volume, rec.Runs, rec.Moment = rep.ClusterUuid, v, rep.Runs, rep.Moment
 	rec.Watched = max(rec.Watched, rep.Revision) // the watch may not have delivered the last change yet
 
