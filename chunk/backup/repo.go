@@ -189,6 +189,8 @@ type VolumeSettings struct {
 	Key      string            `json:"encryptedWith,omitempty" doc:"name of the key that wraps the volume's keys; absent if it is not encrypted"`
 	Tags     map[string]string `json:"tags,omitempty" doc:"tags, as names and values"`
 	QoS      VolumeQoS         `json:"qos,omitzero" doc:"limits and reservations of I/O"`
+
+	Uncompressed bool `json:"uncompressed,omitempty" doc:"whether the volume has opted out of compression"`
 }
 
 // VolumeQoS are a volume's limits and reservations. Zero means none.

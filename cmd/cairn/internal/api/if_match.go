@@ -21,7 +21,7 @@ const seenHeader = "Cairn-Seen"
 // these paths, and for those below them, can be conditional.
 var taggedPaths = map[string]string{
 	"/volumes/{name}": "volume", "/vms/{name}": "VM", "/policies/{name}": "policy", "/repositories/{name}": "repository",
-	"/hosts/{name}": "host", "/stores/{name}": "store", "/users/{name}": "account", "/placement": "placement", "/retention": "retention",
+	"/hosts/{name}": "host", "/stores/{name}": "store", "/users/{name}": "account", "/placement": "placement", "/retention": "retention", "/compression": "compression",
 	"/standbys/{name}": "standby", "/images/{name}": "image", "/tenants/{name}": "tenant", "/networks/{name}": "network", "/notification-targets/{name}": "notification target",
 	"/volumes/{name}/snapshots/{snapshot}": "snapshot", "/vms/{name}/snapshots/{snapshot}": "VM snapshot",
 }

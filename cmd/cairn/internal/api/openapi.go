@@ -46,7 +46,7 @@ var groups = []struct{ name, description, paths string }{
 	{"Volumes", "Volumes, their snapshots, and base images.", "volumes volume-rows closed-volumes snapshots retention images"},
 	{"VMs", "Virtual machines, their networks and their placement.", "vms vm-snapshots deleted-vms typed networks placement moves"},
 	{"Backups", "Repositories, backups and protection policies.", "backups repositories policies recovery-points"},
-	{"Machines", "Hosts, their disks and routes, and metadata nodes.", "hosts host-tokens witnesses stores network routes meta upgrade"},
+	{"Machines", "Hosts, their disks and routes, and metadata nodes.", "hosts host-tokens witnesses stores compression network routes meta upgrade"},
 	{"Access", "Sessions, users, tenants, keys and the audit log.", "login logout me users login-tokens api-tokens credentials tenants authentication keys audit"},
 	{"Cluster", "Status, history, events and tasks.", ""},
 }

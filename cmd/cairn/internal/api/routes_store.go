@@ -44,6 +44,12 @@ var storeOps = []op{
 		func(ctx context.Context, s *admin.Session, in named) (*clusterops.StoreDetail, error) {
 			return clusterops.Stores(s).Show(ctx, in.Name)
 		}),
+	get("/compression", "compression", "Show whether stores compress their older blocks", seeTenants, fixedCommand[none]("store", "compression", "-o", "json"),
+		func(ctx context.Context, s *admin.Session, _ none) (clusterops.Compression, error) {
+			return clusterops.Stores(s).Compression(ctx)
+		}),
+	mutate(http.MethodPost, "/compression", "setCompression", "Turn compression on or off", []rpc{commandRPC(&pb.Command_SetCompression{SetCompression: &pb.SetCompression{}})},
+		withFlags[clusterops.SetCompression]("store compression"), ifAnyOption(do(clusterops.Stores, clusterops.StoreService.SetCompression))),
 	mutate(http.MethodPost, "/stores/{name}/retire", "retireStore", "Drain a store: move its replicas to other stores", retireStore,
 		withFlags[clusterops.RetireStore]("store retire {Name}"), do(clusterops.Stores, clusterops.StoreService.Retire)),
 	mutate(http.MethodDelete, "/stores/{name}", "removeStore", "Remove a drained store from its host and from the cluster", []rpc{commandRPC(&pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{}})},

@@ -264,6 +264,10 @@ func parameters(fixed, mutable map[string]string) (*volumeops.CreateVolume, erro
 			return nil, gstatus.Errorf(codes.InvalidArgument, "invalid value %q for thick: use true or false", thick)
 		}
 	}
+	op.Compression = take("compression")
+	if err := volumeops.CheckCompression(op.Compression); err != nil {
+		return nil, toGRPCError(err)
+	}
 	if text := take("keep"); text != "" {
 		if keep, err := units.ParseSpan(text); err != nil || keep < 0 || keep > MaxKeep {
 			return nil, gstatus.Errorf(codes.InvalidArgument, "invalid value %q for keep: use a period of at most a year, such as 12h or 7d, or 0", text)
@@ -279,7 +283,7 @@ func parameters(fixed, mutable map[string]string) (*volumeops.CreateVolume, erro
 	}
 	for key := range rest {
 		if !strings.HasPrefix(key, kubernetesPrefix) {
-			return nil, gstatus.Errorf(codes.InvalidArgument, "unknown parameter %s: valid parameters are domain, tenant, encrypt, thick, keep, %s", key, strings.Join(mutableNames, ", "))
+			return nil, gstatus.Errorf(codes.InvalidArgument, "unknown parameter %s: valid parameters are domain, tenant, encrypt, thick, compression, keep, %s", key, strings.Join(mutableNames, ", "))
 		}
 	}
 	return op, nil

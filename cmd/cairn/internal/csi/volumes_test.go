@@ -32,7 +32,7 @@ func TestParameters(t *testing.T) {
 	if err != nil || op.Replicas != 2 || op.Domain != "rack" || *op.QoSChange.MaxIOPS != 900 || *op.QoSChange.MaxBandwidth != 10<<20 {
 		t.Errorf("%v, %v", op, err)
 	}
-	for _, bad := range []map[string]string{{"replica": "2"}, {"replicas": "9"}, {"thick": "much"}, {"iops": "-1"}} {
+	for _, bad := range []map[string]string{{"replica": "2"}, {"replicas": "9"}, {"thick": "much"}, {"compression": "zstd"}, {"iops": "-1"}} {
 		if _, err := parameters(bad, nil); gstatus.Code(err) != codes.InvalidArgument {
 			t.Errorf("%v: %v", bad, err)
 		}

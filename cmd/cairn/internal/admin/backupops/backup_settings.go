@@ -24,7 +24,7 @@ func settingsOf(v *pb.Volume) *backup.VolumeSettings {
 	tags := maps.Clone(v.Tags)
 	maps.DeleteFunc(tags, func(name, _ string) bool { return describesIdentity(name) })
 	q := state.OwnQos(v)
-	return &backup.VolumeSettings{Replicas: max(v.Replicas, v.ReplicasWanted), Domain: v.Domain, Tenant: v.Tenant, Thick: v.Thick, Key: v.WrappedBy, Tags: tags,
+	return &backup.VolumeSettings{Replicas: max(v.Replicas, v.ReplicasWanted), Domain: v.Domain, Tenant: v.Tenant, Thick: v.Thick, Uncompressed: v.Uncompressed, Key: v.WrappedBy, Tags: tags,
 		QoS: backup.VolumeQoS{MaxIOPS: q.GetIopsMax(), MinIOPS: q.GetIopsMin(), MaxBandwidth: q.GetBytesPerSecondMax(), MinBandwidth: q.GetBytesPerSecondMin(), BurstMs: q.GetBurstMs()}}
 }
 
@@ -50,6 +50,9 @@ func (s BackupService) restoredVolume(ctx context.Context, r RestoreBackup, was 
 		tenant = rep.Tenants[0].Name
 	}
 	v := volumeops.CreateVolume{Name: r.Name, Replicas: r.Replicas, Tenant: admin.ValueOr(r.Tenant, tenant)}
+	if was.Uncompressed && rep.StateVersion >= state.CompressionFormat { // before that, nothing is compressed
+		v.Compression = "off"
+	}
 	for _, t := range rep.Tenants {
 		if t.Name == v.Tenant {
 			v.WrappedBy = t.WrappedBy

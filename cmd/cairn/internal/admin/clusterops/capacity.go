@@ -15,7 +15,7 @@ import (
 
 // Pool is a breakdown of the cluster's space. For the stores:
 //
-//	capacity = live + reclaimable + free
+//	capacity = live - saved + reclaimable + free
 //	live     = volumes + deleted volumes + unreferenced
 type Pool struct {
 	_ struct{} `doc:"the use of the cluster's space"`
@@ -43,7 +43,8 @@ type Room struct {
 	Thick    uint64 `json:"thickBytes" doc:"space reserved for thick volumes"`
 	Copies   int    `json:"usualCopies" doc:"the usual number of replicas"` // default replica count of a new volume
 
-	ClusterID string `json:"clusterId,omitempty" doc:"random ID of the cluster, from state version 7 on"`
+	Compresses bool   `json:"compresses" doc:"whether compression is turned on"`
+	ClusterID  string `json:"clusterId,omitempty" doc:"random ID of the cluster, from state version 7 on"`
 }
 
 // PoolVolume is one volume's share of the space.
@@ -84,12 +85,12 @@ func (s ClusterService) Pool(ctx context.Context) (*Pool, error) {
 	}
 	p.Live = p.OfVolumes + p.OfDeleted + p.OfNobody
 	p.Free = p.Capacity - min(p.Used, p.Capacity)
-	p.Reclaimable = p.Used - min(p.Live-min(p.Retired, p.Live), p.Used)
+	p.Reclaimable = p.Used - min(p.Live-min(p.Retired+p.Compression.Saved, p.Live), p.Used)
 	return p, nil
 }
 
 func roomOf(rep *pb.QueryReply) Room {
-	return Room{Logical: rep.Pool.LogicalBytes, Placed: rep.Pool.PlacedBytes, Thick: rep.Pool.ThickBytes, ClusterID: rep.ClusterUuid}
+	return Room{Logical: rep.Pool.LogicalBytes, Placed: rep.Pool.PlacedBytes, Thick: rep.Pool.ThickBytes, Compresses: rep.Compression, ClusterID: rep.ClusterUuid}
 }
 
 // Capacity returns the space accounting without contacting any host, so an unresponsive host cannot
@@ -163,7 +164,7 @@ func (s ClusterService) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint
 		}
 		for _, u := range stores {
 			if retired[string(u.Store)] {
-				p.Retired += u.LiveBytes
+				p.Retired += u.LiveBytes + u.SavedBytes
 				continue
 			}
 			if !down[string(u.Store)] {

@@ -26,6 +26,7 @@ type Overview struct {
 	Meta          Machines            `json:"meta" doc:"the metadata nodes"`
 	Volumes       Counts              `json:"volumes" doc:"the volumes"`
 	Space         health.ReplicaSpace `json:"space" doc:"the space for volumes with the default number of replicas"`
+	Compression   health.Savings      `json:"compression" doc:"what compression saves"`
 	Trend         *history.Trend      `json:"trend,omitempty" doc:"how fast that space fills; absent during the node's first minute"`
 	WithoutBackup health.Names        `json:"withoutRecentBackup" doc:"volumes without a backup by a policy in the last two days, or two of that policy's intervals"`
 	AgeMs         int64               `json:"ageMs" doc:"age of the oldest information in milliseconds; above 0 only in large clusters"`
@@ -84,6 +85,7 @@ func overviewOf(w *health.Cluster, past *history.Log) *Overview {
 	problems := w.ByCause(now)
 	out := &Overview{Cluster: w.Cluster, Problems: problems[:min(len(problems), overviewProblems)], ProblemCount: len(problems),
 		Hosts: Machines{All: len(w.Hosts)}, Meta: Machines{All: len(w.Meta)}, Volumes: CountVolumes(w), Space: health.UsualSpace(w.Hosts)}
+	out.Compression = health.SavingsOf(w.Hosts)
 	out.Trend = past.Trend(now.Unix(), out.Space.Writable)
 	for _, h := range w.Hosts {
 		if h.Up {

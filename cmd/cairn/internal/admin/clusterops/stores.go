@@ -48,6 +48,7 @@ type StoreDetail struct {
 	Capacity    uint64            `json:"capacityBytes" doc:"space available for data"`
 	Used        uint64            `json:"usedBytes" doc:"size of the segments in use"`
 	Live        uint64            `json:"liveBytes" doc:"size of the blocks that can still be read"`
+	Saved       uint64            `json:"savedBytes,omitempty" doc:"the part of liveBytes that compression saves"`
 	State       string            `json:"state" doc:"ok, or what is wrong"`
 	Note        string            `json:"note" doc:"damage that was found when it was opened"`
 	Retired     bool              `json:"retired" doc:"whether it is being drained"`
@@ -104,8 +105,8 @@ func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, erro
 		rep = &pb.StoreReply{Incarnation: st.Incarnation, Life: st.Life, Usage: &pb.StoreUsage{CapacityBytes: st.CapacityBytes, State: "not reached: " + away.Error()}}
 	}
 	d := &StoreDetail{ID: fmt.Sprintf("%x", st.Id), Host: st.Host, Disk: health.DiskOf(known), Drives: health.ViewDrives(known.Usage), Kind: rep.Kind, Incarnation: rep.Incarnation, Openings: rep.Life, Size: rep.SizeBytes,
-		Capacity: rep.Usage.GetCapacityBytes(), Used: rep.Usage.GetUsedBytes(), Live: rep.Usage.GetLiveBytes(), State: health.StateOf(rep.Usage), Note: rep.Note,
-		Retired: st.Retired, Volumes: map[string]uint64{}, Scrub: viewScrub(rep.Scrub), Bad: []BadBlocks{}}
+		Capacity: rep.Usage.GetCapacityBytes(), Used: rep.Usage.GetUsedBytes(), Live: rep.Usage.GetLiveBytes() + rep.Usage.GetSavedBytes(), State: health.StateOf(rep.Usage), Note: rep.Note,
+		Saved: rep.Usage.GetSavedBytes(), Retired: st.Retired, Volumes: map[string]uint64{}, Scrub: viewScrub(rep.Scrub), Bad: []BadBlocks{}}
 	d.ETag = etag.Of(st)
 	d.Path = cmp.Or(rep.Path, d.Path)
 	names := map[uint64]string{} // the volumes that have data on the store

@@ -75,6 +75,9 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 	if u.cluster.StateVersion() < state.SafeguardsFormat {
 		s.Say("%s", outdatedClients)
 	}
+	if u.cluster.StateVersion() < state.CompressionFormat {
+		s.Say("stores can now compress their data: turn that on with `cairn store compression --set on`")
+	}
 	if repositories, _ := backupops.Repositories(s.Session).List(ctx); u.cluster.StateVersion() < backupops.OrderedState { // a sweep gives the same advice
 		for _, r := range slices.DeleteFunc(repositories, func(r backupops.Repository) bool { return r.ReadOnly }) {
 			s.Say("sweeps free no data from before the upgrade: if repository %s is complete and no earlier release writes to it, run `cairn repo sweep %[1]s --abandon` once", r.Name)

@@ -34,16 +34,29 @@ type CreateVolume struct {
 	WrappedBy string            `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the volume; the optional value names the [[key]] that wraps its key"`
 	Tags      map[string]string `json:"tags,omitempty" flag:"tag" doc:"tag as name=value, with the value taken literally"`
 	QoSChange
+
+	Compression string `json:"compression,omitempty" flag:"compression,nonempty" enum:"on,off" doc:"off keeps the volume uncompressed; on, the default, follows the cluster's setting"`
+}
+
+// CheckCompression refuses a value other than on, off or none.
+func CheckCompression(value string) error {
+	if value != "" && value != "on" && value != "off" {
+		return status.Errorf(status.Invalid, "invalid value %.40q for compression: use on or off", value)
+	}
+	return nil
 }
 
 // Proto converts the request and applies its defaults.
 func (r CreateVolume) Proto() *pb.CreateVolume {
 	return &pb.CreateVolume{Name: r.Name, SizeBytes: r.SizeBytes, Replicas: r.Replicas, Domain: cmp.Or(r.Domain, "host"),
-		Tenant: r.Tenant, Thick: r.Thick, WrappedBy: r.WrappedBy, Tags: r.Tags, Qos: r.QoSChange.applyTo(nil)}
+		Tenant: r.Tenant, Thick: r.Thick, Uncompressed: r.Compression == "off", WrappedBy: r.WrappedBy, Tags: r.Tags, Qos: r.QoSChange.applyTo(nil)}
 }
 
 // Create creates an empty volume.
 func (s VolumeService) Create(ctx context.Context, r CreateVolume) (*pb.Volume, error) {
+	if err := CheckCompression(r.Compression); err != nil {
+		return nil, err
+	}
 	if s.IfNotExists() {
 		all, err := s.ensureMany(ctx, []string{r.Name}, r)
 		return cmp.Or(all...), err
@@ -55,6 +68,9 @@ func (s VolumeService) Create(ctx context.Context, r CreateVolume) (*pb.Volume, 
 // CreateMany atomically creates one volume like r for each of names, which must not be empty.
 // It ignores r.Name.
 func (s VolumeService) CreateMany(ctx context.Context, names []string, r CreateVolume) ([]*pb.Volume, error) {
+	if err := CheckCompression(r.Compression); err != nil {
+		return nil, err
+	}
 	if s.IfNotExists() {
 		return s.ensureMany(ctx, names, r)
 	}

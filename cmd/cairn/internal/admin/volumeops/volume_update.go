@@ -1,8 +1,9 @@
-// This file changes a volume's name, tags, tenant, QoS and replica count.
+// This file changes a volume's name, tags, tenant, QoS, compression and replica count.
 
 package volumeops
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -57,7 +58,8 @@ type UpdateVolume struct {
 	SetTags    map[string]string `json:"tags,omitempty" flag:"tag" typical:"true" doc:"tag as name=value, with the value taken literally"`
 	RemoveTags []string          `json:"removeTags,omitempty" flag:"untag" doc:"name of a tag to remove"`
 	QoSChange
-	AcrossTenants bool `json:"acrossTenants,omitempty" flag:"across-tenants" doc:"allow --tenant for a disk of another tenant's VM"`
+	Compression   string `json:"compression,omitempty" flag:"compression,nonempty" enum:"on,off" doc:"off stops compressing the volume's blocks; on follows the cluster's setting"`
+	AcrossTenants bool   `json:"acrossTenants,omitempty" flag:"across-tenants" doc:"allow --tenant for a disk of another tenant's VM"`
 	// IfTags are the values that tags must have, "" if absent; otherwise the tags, tenant and QoS stay as
 	// they are, and the error is status.Conflict.
 	IfTags map[string]string `json:"-"`
@@ -65,9 +67,9 @@ type UpdateVolume struct {
 	WarnMissingTags bool `json:"-"` // report each of RemoveTags that the volume does not have
 }
 
-// Update changes the replica count first, and then the tags, tenant and QoS in one atomic step.
+// Update changes the replica count first, and then everything else in one atomic step.
 func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
-	if err := s.checkUserTags(ctx, r.Name, r.SetTags); err != nil {
+	if err := cmp.Or(CheckCompression(r.Compression), s.checkUserTags(ctx, r.Name, r.SetTags)); err != nil {
 		return err
 	}
 	if to := admin.ValueOr(r.Tenant, ""); to != "" && !r.AcrossTenants && s.TaskRun == nil { // a task changes only its own volumes
@@ -80,7 +82,7 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 			return err
 		}
 	}
-	if r.Tenant == nil && len(r.SetTags)+len(r.RemoveTags) == 0 && r.QoSChange.IsZero() {
+	if r.Tenant == nil && len(r.SetTags)+len(r.RemoveTags) == 0 && r.QoSChange.IsZero() && r.Compression == "" {
 		if r.Replicas != 0 {
 			return nil
 		}
@@ -93,6 +95,9 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 		}
 	}
 	op := &pb.UpdateVolume{Volume: r.Name, SetTags: r.SetTags, RemoveTags: r.RemoveTags, Tenant: r.Tenant, IfTags: r.IfTags}
+	if r.Compression != "" {
+		op.Uncompressed = new(r.Compression == "off")
+	}
 	if !r.QoSChange.IsZero() {
 		v, err := s.Meta.Volume(ctx, r.Name)
 		if err != nil {

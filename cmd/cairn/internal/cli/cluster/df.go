@@ -27,7 +27,8 @@ func DF(c *command.Cluster) *cobra.Command {
 		Long: `Show how much data fits at each replica count, and what uses the space.
 
 EFFECTIVE is what the empty cluster would hold, and WRITABLE the new data that still fits. Each
-replica needs a host of its own, so a small or full host can limit both. The rows share one pool.`,
+replica needs a host of its own, so a small or full host can limit both. The rows share one pool.
+Both figures assume that new data does not compress.`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if quick {
 				r, err := clusterops.Cluster(s).Capacity(ctx)
@@ -40,7 +41,8 @@ replica needs a host of its own, so a small or full host can limit both. The row
 					}
 				}
 				return out.Show(r, nil, [][]string{{"raw", ids.FormatSize(r.Raw)}, {"usable", ids.FormatSize(r.Usable)},
-					{"capacity", ids.FormatSize(r.Capacity)}, {"free", ids.FormatSize(r.Free)}, {"logical", ids.FormatSize(r.Logical)}, {"raw allocated", ids.FormatSize(r.Placed)}})
+					{"capacity", ids.FormatSize(r.Capacity)}, {"free", ids.FormatSize(r.Free)}, {"saved", ids.FormatSize(r.Compression.Saved)},
+					{"logical", ids.FormatSize(r.Logical)}, {"raw allocated", ids.FormatSize(r.Placed)}})
 			}
 			p, err := clusterops.Cluster(s).Pool(ctx)
 			if err != nil {
@@ -68,6 +70,14 @@ func printWritable(space health.Space) error {
 	return output.Table([]string{"REPLICAS", "EFFECTIVE", "WRITABLE", "LIMITED BY"}, rows)
 }
 
+func compressionText(r clusterops.Room) string {
+	text := fmt.Sprintf("by compression, at a ratio of %.2f", r.Compression.Ratio)
+	if !r.Compresses {
+		text += "; it is turned off"
+	}
+	return text
+}
+
 func printPool(p *clusterops.Pool) error {
 	if err := printWritable(p.Space); err != nil {
 		return err
@@ -83,6 +93,8 @@ func printPool(p *clusterops.Pool) error {
 		line("    in deleted volumes", p.OfDeleted, "freed when they are purged"),
 		line("    unreferenced", p.OfNobody, "freed shortly by garbage collection"),
 		line("    on retired stores", p.Retired, "not part of the capacity; moving to other stores"),
+		line("  saved", p.Compression.Saved, compressionText(p.Room)),
+		line("    missing", p.Compression.Missing, "what the stores would lack if nothing compressed"),
 		line("  reclaimable", p.Reclaimable, "overwritten or deleted; freed by compaction"),
 		line("  free", p.Free, "summed over all stores; WRITABLE is what volumes can use"),
 		line("logical", p.Logical, "total size of all volumes"),

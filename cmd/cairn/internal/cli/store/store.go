@@ -25,7 +25,7 @@ func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "store", Short: "Manage stores, the disks or files that hold a host's data"},
 		storeListCommand(c), storeShowCommand(c), storeScrubCommand(c), storeVerifyCommand(c), storeRetireCommand(c), storeRemoveCommand(c), storeDumpCommand(), storeGrowCommand(c), storeFormatCommand(c), storeResumeCommand(c),
 		command.Alias("drain", "cairn store retire", storeRetireCommand(c)),
-		storeAddCommand(c), storeReplaceCommand(c), storeRescueCommand())
+		storeAddCommand(c), storeReplaceCommand(c), storeRescueCommand(), storeCompressionCommand(c))
 }
 
 func storeListCommand(c *command.Cluster) *cobra.Command {
@@ -61,6 +61,9 @@ func storeRows(d *clusterops.StoreDetail) [][]string {
 		rows = append(rows,
 			[]string{"size", fmt.Sprintf("%s, %s for data", ids.FormatSize(d.Size), ids.FormatSize(d.Capacity))},
 			[]string{"used", fmt.Sprintf("%s in segments, %s of data", ids.FormatSize(d.Used), ids.FormatSize(d.Live))})
+	}
+	if d.Saved > 0 {
+		rows = append(rows, []string{"compression", "saves " + ids.FormatSize(d.Saved)})
 	}
 	rows = append(rows, [][]string{{"state", d.State}, {"replicas", "of " + units.Count(d.CopiesLeft, "volume")}, {"incarnation", fmt.Sprintf("%d, opened %s", d.Incarnation, units.Count(d.Openings, "time"))}}...)
 	if d.Note != "" {

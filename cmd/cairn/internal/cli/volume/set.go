@@ -15,8 +15,8 @@ import (
 func volumeSet(c *command.Cluster) *cobra.Command {
 	var r volumeops.UpdateVolume
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change a volume's replica count, QoS limits, tags or tenant", Args: cobra.ExactArgs(1),
-		Long: `Change a volume's replica count, QoS limits, tags or tenant.
+		Use: "set NAME", Short: "Change a volume's replica count, QoS limits, tags, tenant or compression", Args: cobra.ExactArgs(1),
+		Long: `Change a volume's replica count, QoS limits, tags, tenant or compression.
 
 Limits take effect within seconds, also for a running VM. Limits that you do not give are unchanged,
 and 0 removes one. A reservation (--min-iops, --min-bandwidth) is enforced by throttling the other
@@ -30,7 +30,7 @@ on the volume's host first.`,
 			"  cairn volume set db --iops 5000 --bandwidth 200M\n" +
 			"  cairn volume set db --min-iops 1000\n" +
 			"  cairn volume set db --iops 0   # remove the limit\n" +
-			"  cairn volume set db --replicas 3\n  cairn volume set db --tenant acme",
+			"  cairn volume set db --replicas 3\n  cairn volume set db --compression off\n  cairn volume set db --tenant acme",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("replicas") && (r.Replicas < 1 || r.Replicas > 5) {
 				return command.Usagef("--replicas %d: the number must be 1 to 5", r.Replicas)

@@ -188,7 +188,15 @@ func (s Store) left() (bytes, percent uint64) {
 	if *s.Room == 0 {
 		return 0, 100
 	}
-	return *s.Room, s.Live * 100 / (s.Live + *s.Room)
+	return *s.Room, s.occupied() * 100 / (s.occupied() + *s.Room)
+}
+
+// occupied returns what the store's data counts against its capacity.
+func (s Store) occupied() uint64 { return s.Live - s.Saved }
+
+// noteData takes the amount of data from a report, which may be nil.
+func (s *Store) noteData(u *pb.StoreUsage) {
+	s.Live, s.Saved, s.Missing, s.spare = u.GetLiveBytes()+u.GetSavedBytes(), u.GetSavedBytes(), u.GetMissingBytes(), u.GetSpareBytes()
 }
 
 // RoomText formats the space available for new data, for a table.
@@ -363,6 +371,8 @@ type Store struct {
 	Used        uint64  `json:"usedBytes" doc:"size of the segments in use"`
 	Index       uint64  `json:"indexBytes,omitempty" doc:"disk space of its index, in addition to usedBytes; absent if the index is in the host's directory"`
 	Live        uint64  `json:"liveBytes" doc:"size of the blocks that can still be read"`
+	Saved       uint64  `json:"savedBytes,omitempty" doc:"the part of liveBytes that compression saves"`
+	Missing     uint64  `json:"missingBytes,omitempty" doc:"space that it would lack if nothing compressed"`
 	Room        *uint64 `json:"roomBytes,omitempty" doc:"space for new blocks; absent on an older host"`
 	Class       string  `json:"class" enum:"fast,slow" doc:"slow is for cold data"`
 	State       string  `json:"state" doc:"ok, down, or what is wrong"`
@@ -389,6 +399,7 @@ type Store struct {
 	sideFilesError   string `json:"-"`
 
 	fs      fileSystem `json:"-"`
+	spare   uint64     `json:"-"` // the part of Room that it has allocated there already
 	lacking uint64     `json:"-"` // the part of usable that fs does not have; see withinFileSystems
 }
 
@@ -407,9 +418,9 @@ func ViewHost(h *pb.HostState) Host {
 	}
 	for _, st := range h.Stores {
 		v := Store{ID: fmt.Sprintf("%x", st.Store.Id), Host: st.Store.Host, Incarnation: st.Store.Incarnation, Class: state.ClassOf(st.Store),
-			Capacity: st.Store.CapacityBytes, Used: st.Usage.GetUsedBytes(), Live: st.Usage.GetLiveBytes(), State: StateOf(st.Usage), slowIO: st.Usage.GetSlowIo(),
+			Capacity: st.Store.CapacityBytes, Used: st.Usage.GetUsedBytes(), State: StateOf(st.Usage), slowIO: st.Usage.GetSlowIo(),
 			fs: fileSystemOf(st.Usage), below: st.Usage.GetRoomBelow(), tableFull: st.Usage.GetTableFull(), Retired: st.Store.Retired, FillRate: int64(st.FillBytesPerSecond), WatchedMs: st.WatchedMs}
-		if st.Usage != nil {
+		if v.noteData(st.Usage); st.Usage != nil {
 			v.Room, v.memory, v.raw, v.usable = st.Usage.RoomBytes, st.Usage.RoomMemory, st.Usage.RawBytes, st.Usage.UsableBytes
 			v.Index, v.indexMove, v.indexMoveBlocked, v.sideFilesError = st.Usage.IndexBytes, st.Usage.IndexMove, st.Usage.IndexMoveBlocked, st.Usage.SideFilesError
 		}
@@ -469,7 +480,8 @@ func (h *Host) Fresh(st *pb.HostStatusReply) {
 	for _, u := range st.GetStores() {
 		for i := range h.Stores {
 			if s := &h.Stores[i]; s.ID == fmt.Sprintf("%x", u.Store) && u.CapacityBytes > 0 {
-				s.Capacity, s.Used, s.Live, s.Room, s.below = u.CapacityBytes, u.UsedBytes, u.LiveBytes, u.RoomBytes, u.RoomBelow
+				s.noteData(u)
+				s.Capacity, s.Used, s.Room, s.below = u.CapacityBytes, u.UsedBytes, u.RoomBytes, u.RoomBelow
 				s.memory, s.raw, s.usable, s.tableFull, s.fs = u.RoomMemory, u.RawBytes, u.UsableBytes, u.TableFull, fileSystemOf(u)
 			}
 		}

@@ -20,6 +20,9 @@ func storeSpaceHealth(h Host, s Store, watched time.Duration) []Finding {
 	if sev == "" {
 		return nil
 	}
+	if sev == Notice && s.Missing > 0 { // it can fill without new data
+		sev = Warning
+	}
 	f := Finding{Code: "store-filling", Severity: sev, Subject: s.ID, What: fmt.Sprintf("store %s on host %s is %d %% full: %s left for new data", s.ID[:8], h.Name, percent, ids.FormatSize(left)),
 		Means: "when it is full, writes to unallocated space wait while their chunk moves; if no store can take it, they fail (ENOSPC) " +
 			"or continue without this replica; existing data can still be read, overwritten and removed",
@@ -32,7 +35,10 @@ func storeSpaceHealth(h Host, s Store, watched time.Duration) []Finding {
 	case s.memory:
 		f.What += ", limited by the host's memory_limit"
 	}
-	f.What += s.on()
+	if f.What += s.on(); s.Missing > 0 {
+		f.Means = fmt.Sprintf("it would lack %s if nothing compressed, so when it is full, overwrites of compressed blocks also need space: like writes to "+
+			"unallocated space, they wait while their chunk moves, and fail (ENOSPC) if no store can take it; data can still be read and removed", ids.FormatSize(s.Missing))
+	}
 	switch {
 	case s.below:
 		f.Next += "; free space in that file system, or add a store on another one"
@@ -77,7 +83,7 @@ func spaceHealth(w *Cluster) (out []Finding) {
 				continue
 			}
 			if s.Room != nil { // compaction reclaims what is not live, and new data cannot use the reserves
-				s.Used, s.Capacity = s.Live, s.Live+*s.Room
+				s.Used, s.Capacity = s.occupied(), s.occupied()+*s.Room
 			}
 			used, capacity, rate = used+s.Used, capacity+s.Capacity, rate+s.FillRate
 			over := time.Duration(s.WatchedMs) * time.Millisecond

@@ -40,17 +40,20 @@ func withinFileSystems(hosts []Host) []Host {
 		}
 	}
 	for _, stores := range sharers {
-		slices.SortStableFunc(stores, func(a, b *Store) int { return cmp.Compare(*a.Room, *b.Room) })
+		slices.SortStableFunc(stores, func(a, b *Store) int { return cmp.Compare(a.unallocated(), b.unallocated()) })
 		left := slices.MinFunc(stores, func(a, b *Store) int { return cmp.Compare(a.fs.room, b.fs.room) }).fs.room
 		for i, s := range stores {
-			if share := left / uint64(len(stores)-i); share < *s.Room {
-				s.limitTo(share)
+			if share := left / uint64(len(stores)-i); share < s.unallocated() {
+				s.limitTo(share + s.spare)
 			}
-			left -= *s.Room
+			left -= s.unallocated()
 		}
 	}
 	return hosts
 }
+
+// unallocated returns the part of a thin store's room that must come from its file system.
+func (s *Store) unallocated() uint64 { return *s.Room - min(*s.Room, s.spare) }
 
 // Unbacked returns the part of the stores' capacity for which their file systems have no space.
 func Unbacked(hosts []Host) (bytes uint64) {
@@ -66,5 +69,5 @@ func Unbacked(hosts []Host) (bytes uint64) {
 
 // limitTo leaves the store this much space beyond its data.
 func (s *Store) limitTo(room uint64) {
-	s.Room, s.lacking = &room, s.lacking+s.usableBytes()-min(s.usableBytes(), s.Live+room)
+	s.Room, s.lacking = &room, s.lacking+s.usableBytes()-min(s.usableBytes(), s.occupied()+room)
 }

@@ -89,6 +89,8 @@ type Volume struct {
 	Shrunk   uint64            `json:"shrunkFromBytes,omitempty" doc:"its size before a shrink that can be undone"`
 	UndoTill string            `json:"undoUntil,omitempty" doc:"until when the shrink can be undone"`
 
+	Compression string `json:"compression,omitempty" enum:"off" doc:"off if the volume has opted out of compression"`
+
 	Keys           []KeyUse `json:"requiredKeys,omitempty" doc:"every key that it, its snapshots or its origins need"`
 	KeysUnverified bool     `json:"keysUnverified,omitempty" doc:"whether requiredKeys has yet to be compared with the headers"`
 	Rekeying       bool     `json:"rekeying,omitempty" doc:"whether a rekey has yet to rewrite some blocks"`
@@ -134,6 +136,9 @@ func (w *Volume) Admin(v *pb.Volume) {
 	if q := v.Qos; q != nil {
 		w.Qos = &QoS{IOPS: q.IopsMax, Bandwidth: q.BytesPerSecondMax, BurstMs: q.BurstMs, MinIOPS: q.IopsMin, MinBandwidth: q.BytesPerSecondMin}
 	}
+	if v.Uncompressed {
+		w.Compression = "off"
+	}
 	if v.DeletedUnixNs > 0 {
 		w.Deleted, w.PurgeAt, w.State = units.Time(v.DeletedUnixNs), units.Time(v.PurgeUnixNs), "deleted"
 	}
@@ -161,6 +166,9 @@ func (w *Volume) AdminRows() (rows [][]string) {
 	}
 	if w.Thick {
 		rows = append(rows, []string{"space", "reserved (thick)"})
+	}
+	if w.Compression != "" {
+		rows = append(rows, []string{"compression", w.Compression})
 	}
 	if w.Key != "" {
 		rows = append(rows, []string{"encrypted", w.encryptionText()})

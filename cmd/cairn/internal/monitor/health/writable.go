@@ -5,6 +5,7 @@ package health
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -17,6 +18,31 @@ type Space struct {
 	Raw        uint64         `json:"rawBytes" doc:"size of the stores on their disks"`
 	Usable     uint64         `json:"usableBytes" doc:"what the stores take in all, counting every replica"`
 	ByReplicas []ReplicaSpace `json:"byReplicas" doc:"the space for each number of replicas, from 1 to at most 5"` // from 1 replica up to the number of hosts with stores, at most 5
+
+	Compression Savings `json:"compression" doc:"what compression does for these stores"`
+}
+
+// Savings is the effect of compression on the stores that are up and not retired.
+type Savings struct {
+	_ struct{} `doc:"the effect of compression, counting every replica"`
+
+	Ratio   float64 `json:"ratio" doc:"stored bytes divided by the space that they occupy; 1 if nothing is compressed"`
+	Saved   uint64  `json:"savedBytes" doc:"space that compression saves"`
+	Missing uint64  `json:"missingBytes" doc:"space that the stores would lack if nothing compressed"`
+}
+
+// SavingsOf returns the effect of compression on these hosts.
+func SavingsOf(hosts []Host) (out Savings) {
+	var occupied uint64
+	for _, h := range hosts {
+		for _, s := range h.Stores {
+			if s.takesData() {
+				occupied, out.Saved, out.Missing = occupied+s.occupied(), out.Saved+s.Saved, out.Missing+s.Missing
+			}
+		}
+	}
+	out.Ratio = math.Round(100+100*float64(out.Saved)/float64(max(occupied, 1))) / 100
+	return out
 }
 
 // ReplicaSpace is the space for volumes with one replica count, as their users count it.
@@ -34,7 +60,7 @@ const listedReplicas = 5
 
 // SpaceOf returns the space on these hosts, for volumes whose failure domain is the host.
 func SpaceOf(hosts []Host) Space {
-	out := Space{ByReplicas: []ReplicaSpace{}}
+	out := Space{ByReplicas: []ReplicaSpace{}, Compression: SavingsOf(hosts)}
 	for _, h := range withinFileSystems(hosts) {
 		for _, s := range h.Stores {
 			if s.takesData() {

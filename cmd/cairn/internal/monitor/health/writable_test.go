@@ -30,7 +30,7 @@ func TestSpaceOf(t *testing.T) {
 	} {
 		hosts := hostsWithRoom(800, 800, 50)
 		c.change(hosts)
-		if got := strings.ReplaceAll(fmt.Sprint(SpaceOf(hosts)), "{} ", ""); got != c.want { // without the blank fields
+		if got := strings.ReplaceAll(strings.ReplaceAll(fmt.Sprint(SpaceOf(hosts)), "{} ", ""), " {1 0 0}", ""); got != c.want { // without the blank fields and the savings
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
 	}

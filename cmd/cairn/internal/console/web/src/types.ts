@@ -172,6 +172,10 @@ export interface Cluster {
   work: Work[];
 }
 
+export interface Compression {
+  compression: string;
+}
+
 export interface Counts {
   all: number;
   attached: number;
@@ -670,6 +674,7 @@ export interface Outcome {
 export interface Overview {
   ageMs: number;
   cluster: string;
+  compression: Savings;
   hosts: Machines;
   meta: Machines;
   problemCount: number;
@@ -777,6 +782,8 @@ export interface Pool {
   byReplicas: ReplicaSpace[];
   capacityBytes: number;
   clusterId?: string;
+  compresses: boolean;
+  compression: Savings;
   freeBytes: number;
   indexBytes: number;
   liveBytes: number;
@@ -1017,6 +1024,12 @@ export interface Route {
   to: string;
 }
 
+export interface Savings {
+  missingBytes: number;
+  ratio: number;
+  savedBytes: number;
+}
+
 export interface Score {
   host: string;
   obstacle?: string;
@@ -1082,6 +1095,7 @@ export interface Snapshot {
 
 export interface Space {
   byReplicas: ReplicaSpace[];
+  compression: Savings;
   rawBytes: number;
   usableBytes: number;
 }
@@ -1118,11 +1132,13 @@ export interface Store {
   incarnation: number;
   indexBytes?: number;
   liveBytes: number;
+  missingBytes?: number;
   model: string;
   path: string;
   replacedBy?: string;
   retired: boolean;
   roomBytes?: number;
+  savedBytes?: number;
   serial: string;
   state: string;
   usedBytes: number;
@@ -1146,6 +1162,7 @@ export interface StoreDetail {
   openings: number;
   path: string;
   retired: boolean;
+  savedBytes?: number;
   scrub: Scrub;
   serial: string;
   sizeBytes: number;
@@ -1410,6 +1427,7 @@ export interface Volume {
   borrowed?: boolean;
   client?: string;
   closed?: boolean;
+  compression?: string;
   created: string;
   dataLoss?: string;
   deleted?: string;
@@ -1480,6 +1498,7 @@ export interface VolumeSettings {
   tags?: Record<string, string>;
   tenant?: string;
   thick?: boolean;
+  uncompressed?: boolean;
 }
 
 export interface VolumeStats {

@@ -10,11 +10,19 @@ import { Empty, Heading, Usage } from "../page";
 import { Rebuilds } from "../rebuilds";
 import { go, to } from "../route";
 import { DataTable, type Column } from "../table";
-import type { Drive, Host, Store, StoreDetail } from "../types";
+import type { Drive, Host, Savings, Store, StoreDetail } from "../types";
 import { Age, Facts, HostLink, Link, State } from "../ui";
 import { diskFields, diskIsChosen, diskRequest } from "./disk-choice";
 
 const short = (id: string): string => id.slice(0, 8);
+
+const ratioOf = (s: Store): number => (s.savedBytes ? s.liveBytes / (s.liveBytes - s.savedBytes) : 1);
+
+/** What compression does for the cluster, counting all replicas. */
+export function savingsText(c: Savings): string {
+  const saves = `Compression of ${c.ratio.toFixed(2)} : 1 saves ${bytes(c.savedBytes)} on the disks`;
+  return c.missingBytes ? `${saves}; without it, they would lack ${bytes(c.missingBytes)}.` : `${saves}.`;
+}
 
 /** The name of a disk in a list: the last part of its path. */
 const nameOf = (s: { id: string; path: string }): string => s.path.split("/").pop() || `store ${short(s.id)}`;
@@ -103,6 +111,7 @@ const columns: Column<Store>[] = [
   },
   { title: "SMART", style: "minor", value: healthOf, cell: (s) => (healthOf(s) ? <State is={healthOf(s)} /> : <span class="quiet">no data</span>) },
   { title: "Used", style: "minor", value: (s) => s.usedBytes / (s.capacityBytes || 1), cell: (s) => <DiskUsage of={[s]} /> },
+  { title: "Compression", style: "number minor", value: ratioOf, cell: (s) => (s.savedBytes ? `${ratioOf(s).toFixed(2)} : 1` : "–") },
   { title: "Class", style: "minor", value: (s) => s.class },
   {
     title: "",

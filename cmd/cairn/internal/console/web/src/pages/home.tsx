@@ -8,6 +8,7 @@ import { Problems, SomeVolumes } from "../problems";
 import { Rebuilds } from "../rebuilds";
 import type { Event, Overview as Summary } from "../types";
 import { Age, Bar, Link, Section, useNow } from "../ui";
+import { savingsText } from "./disks";
 import { author } from "./events";
 import { Volumes } from "./volumes";
 import { Who } from "../who";
@@ -60,6 +61,7 @@ function FreeSpace({ s }: { s: Summary }) {
       <Bar part={taken} of={at.effectiveBytes} label={`${bytes(taken)} of ${bytes(at.effectiveBytes)} taken`} />
       of {bytes(at.effectiveBytes)} {at.degraded ? "on the hosts that are up" : `at ${count(at.replicas, "replica")}`}
       {limit && `, limited by ${limit}`}. {trendOf(s)}
+      {s.compression.savedBytes > 0 && ` ${savingsText(s.compression)}`}
     </Link>
   );
 }

@@ -321,6 +321,7 @@ export function VolumePage({ name }: { name: string }) {
           ["Attached on", v.attachedOn ? <HostLink name={v.attachedOn} /> : "no host"],
           ...(v.tenant ? ([["Tenant", v.tenant]] as [string, string][]) : []),
           ["Encrypted", v.encryptedWith ? `yes, with a volume key wrapped by "${v.encryptedWith}"` : "no"],
+          ["Compression", v.compression === "off" || v.thick || v.encryptedWith ? "never" : "as set for the cluster"],
           ["Tags", <Labels of={userTags(v.tags)} />],
           ["Created", moment(v.created)],
           ...(v.uri ? ([["NBD URI on that host", <Command text={v.uri} />]] as [string, preact.ComponentChildren][]) : []),
