@@ -153,7 +153,7 @@ groups:
           summary: The cluster is more than 95 % full. Writes to unwritten blocks fail when no space is left.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnpoolcritical
       - alert: CairnStoreShortOfRoom
-        expr: cairn_store_room_bytes <= 0.1 * (cairn_store_live_bytes + cairn_store_room_bytes)
+        expr: cairn_store_room_bytes <= 0.1 * ((cairn_store_occupied_bytes or cairn_store_live_bytes) + cairn_store_room_bytes)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -161,6 +161,15 @@ groups:
           disk: *disk
           description: When it is full, writes to unwritten blocks of its volumes fail with ENOSPC. Add stores or delete data.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstoreshortofroom
+      - alert: CairnStoreOvercommitted
+        expr: cairn_store_compression_missing_bytes > 0 and cairn_store_occupied_bytes >= 3 * cairn_store_room_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Store {{ $labels.store }} on {{ $labels.instance }} is 75 % full, and would lack {{ $value | humanize1024 }}B if nothing compressed.
+          disk: *disk
+          description: When it is full, overwrites of compressed blocks can fail with ENOSPC. Add stores or delete data.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstoreovercommitted
       - alert: CairnPoolFullSoon
         expr: predict_linear(cairn_pool_used_bytes[6h], 3 * 86400) > cairn_pool_capacity_bytes
         for: 1h

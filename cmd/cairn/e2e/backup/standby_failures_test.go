@@ -161,6 +161,7 @@ func TestLongStandbyOutlivesItsSource(t *testing.T) {
 
 func TestLongStandbyIsFull(t *testing.T) {
 	a, b, db := startFollowing(t, nil, 128<<20, "--store-size", "256M")
+	b.OK("store", "compression", "--set", "off")
 	a.change("write -P 1 0 128M")
 	b.awaitProblem("space")
 	b.wantPoint("db", db)

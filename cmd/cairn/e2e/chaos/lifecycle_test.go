@@ -47,6 +47,7 @@ var notInLifecycle = map[string][]string{
 	"they change who has access, not what is stored":                                              {"user", "login", "logout", "api token", "secure"},
 	"an image is an import and a snapshot, which are drawn":                                       {"image import", "image rm"},
 	"it binds only callers other than administrators, and rounds have none":                       {"volume retention"},
+	"it changes only the form in which blocks are stored":                                         {"store compression"},
 	"it deletes the copy of another cluster's data, and rounds have one cluster":                  {"standby rm"},
 	"they change who is told of problems, not what is stored":                                     {"notify"},
 	"they change only who may clone an image":                                                     {"image share", "image unshare"},

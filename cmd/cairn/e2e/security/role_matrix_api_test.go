@@ -39,7 +39,7 @@ var httpRoles = map[string]string{
 	"attachVolume": "operator,tenant,attach", "detachVolume": "operator,tenant,attach", // the host restricts the role attach
 	"volume": "viewer,tenant", "withoutHost": "viewer", // they list more than their commands do
 	"audit": "admin", "loginTokens": "admin", "revokeCredential": "any", // everybody may revoke their own
-	"setPlacement": "admin", "setRetention": "admin", "loseWitnesses": "admin", "rebalance": "operator", // their commands also only show
+	"setPlacement": "admin", "setRetention": "admin", "setCompression": "admin", "loseWitnesses": "admin", "rebalance": "operator", // their commands also only show
 	"finishUpgrade": "admin", "trustVolume": "admin", "trustAllVolumes": "admin", // their commands need a cluster in another state
 }
 

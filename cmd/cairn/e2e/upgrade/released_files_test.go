@@ -100,12 +100,20 @@ func (f fixtureCluster) finish() {
 		f.T.Fatalf("state version %d is in use before the upgrade is finished", nodes[0].Uses)
 	}
 	lacks := map[release.Release]string{release.First: "authentication,undelete-period", release.Second: "undelete-period"}[f.of]
-	if lacks == "" {
-		f.ok("upgrade", "finish")
-		return
+	turnOn, finish := []string{"store", "compression", "--set", "on", "--meta", fixtureMeta}, []string{"upgrade", "finish", "--meta", fixtureMeta}
+	if r := testkit.Run(f.T, testkit.Binary(f.T), turnOn...); r.Status == testkit.ExitOK || !strings.Contains(r.Err, "cairn upgrade finish") {
+		f.T.Errorf("compression is not refused before the upgrade is finished: %+v", r)
 	}
-	f.refusesFinish("--decline " + lacks)
-	f.ok("upgrade", "finish", "--decline", lacks)
+	if lacks != "" {
+		f.refusesFinish("--decline " + lacks)
+		finish = append(finish, "--decline", lacks)
+	}
+	if r := testkit.Run(f.T, testkit.Binary(f.T), finish...); r.Status != testkit.ExitOK || !strings.Contains(r.Err, "`cairn store compression --set on`") {
+		f.T.Fatalf("want success, and advice on compression: %+v", r)
+	}
+	if was, is := f.ok("store", "compression"), f.ok(turnOn[:4]...); !strings.Contains(was, "compression: off") || !strings.Contains(is, "compression: on") {
+		f.T.Errorf("%q after the upgrade, and %q after the command", was, is)
+	}
 }
 
 // checkThirdRelease uses what the fixtures have from the third release on.

@@ -37,6 +37,7 @@ func TestExportFromAFullStore(t *testing.T) {
 	t.Parallel()
 	p := &fullPool{Cluster: testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1", "--store-size", "256M"), devs: map[string]*nbdclient.Client{}, written: map[string]int64{}}
 	const size = 32 << 20
+	p.OK("store", "compression", "--set", "off")
 	p.OK("volume", "create", "v", "--size", "32M", "--replicas", "1")
 	p.OK("volume", "create", "filler", "--size", "170M", "--replicas", "1")
 	p.attach("v", "filler")

@@ -79,6 +79,7 @@ func TestLongFullPoolAcceptsOverwrites(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	p := &fullPool{Cluster: testkit.Up(t, testkit.Dir(t), "--store-size", "512M"), devs: map[string]*nbdclient.Client{}, written: map[string]int64{}}
+	p.OK("store", "compression", "--set", "off")
 	writable := func() int64 {
 		return int64(testkit.Decode[clusterops.Pool](t, p.OK("df", "-o", "json")).ByReplicas[2].Writable)
 	}

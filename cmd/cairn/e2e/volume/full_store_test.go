@@ -16,6 +16,7 @@ import (
 // touchedPool has stores that each hold little more than one volume, and two volumes whose chunks all exist.
 func touchedPool(t *testing.T, args ...string) *fullPool {
 	p := &fullPool{Cluster: testkit.Up(t, testkit.Dir(t), append(args, "--store-size", "512M")...), devs: map[string]*nbdclient.Client{}, written: map[string]int64{}}
+	p.OK("store", "compression", "--set", "off")
 	for _, name := range []string{"v", "w"} {
 		p.OK("volume", "create", name, "--size", "256M")
 		p.attach(name)

@@ -143,7 +143,7 @@ func TestLongConditionalRequests(t *testing.T) {
 	a.want(409, `POST /volumes?ifNotExists=true {"name":"acme.v","sizeBytes":4194304,"tenant":"acme"}`)
 	a.want(400, "DELETE /volumes/acme.v?ifExists=maybe")
 	a.want(400, `POST /tenants {"name":"other"}`, "If-Match", "*")
-	for _, path := range []string{"/vms/acme.m", "/policies/p", "/hosts/host-1", "/placement", "/retention"} {
+	for _, path := range []string{"/vms/acme.m", "/policies/p", "/hosts/host-1", "/placement", "/retention", "/compression"} {
 		if tag := a.want(200, "GET "+path).Get("ETag"); tag == "" || tag != b.want(200, "GET "+path).Get("ETag") {
 			t.Errorf("%s has no ETag, or a different one on each node", path)
 		}

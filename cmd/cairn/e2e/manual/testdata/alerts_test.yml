@@ -278,3 +278,21 @@ tests:
     promql_expr_test:
       - {expr: 'count(ALERTS{alertname="CairnStatusUnhealthy", alertstate="firing"})', eval_time: 17m, exp_samples: [{value: 1}]}
       - {expr: 'count(ALERTS{alertname="CairnStatusUnhealthy"})', eval_time: 20m, exp_samples: []}
+
+  - name: of three compressing stores, one is overcommitted and 80 % full
+    interval: 15s
+    input_series:
+      - {series: 'cairn_store_live_bytes{store="a"}', values: '1600x40'}
+      - {series: 'cairn_store_occupied_bytes{store="a"}', values: '800x40'}
+      - {series: 'cairn_store_room_bytes{store="a"}', values: '150x40'}
+      - {series: 'cairn_store_compression_missing_bytes{store="a"}', values: '650x40'}
+      - {series: 'cairn_store_occupied_bytes{store="half"}', values: '500x40'}
+      - {series: 'cairn_store_room_bytes{store="half"}', values: '450x40'}
+      - {series: 'cairn_store_compression_missing_bytes{store="half"}', values: '50x40'}
+      - {series: 'cairn_store_occupied_bytes{store="plain"}', values: '800x40'}
+      - {series: 'cairn_store_room_bytes{store="plain"}', values: '150x40'}
+      - {series: 'cairn_store_compression_missing_bytes{store="plain"}', values: '0x40'}
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"CairnStore(Overcommitted|ShortOfRoom)"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="CairnStoreOvercommitted", alertstate="firing", severity="warning", store="a"}', value: 1}]
