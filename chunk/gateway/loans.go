@@ -103,7 +103,7 @@ func (g *Gateway) Return(ctx context.Context, l *Loan) error {
 	g.mu.Lock()
 	delete(l.loans, l)
 	stay := 0
-	if l.kept { // do not wait for a running VM to disconnect
+	if l.kept || len(l.loans) > 0 { // do not wait for a running VM or an earlier loan to disconnect
 		stay = l.others
 	}
 	g.mu.Unlock()

@@ -247,27 +247,32 @@ func TestBorrowedSnapshotDetachesWhenUnused(t *testing.T) {
 }
 
 func TestReturnWaitsOnlyForTheCommandsOwnClients(t *testing.T) {
-	g := testGateway(t, newMeta(t), "h1")
-	var own atomic.Int32 // polls until the command's client is gone
-	g.cfg.Users = func(string) int {
-		if own.Add(-1) >= 0 {
-			return 2
+	for other, use := range map[string]func(g *Gateway) error{
+		"a VM":            func(g *Gateway) error { _, err := g.Attach(t.Context(), "v", false); return err },
+		"an earlier loan": func(g *Gateway) error { _, err := g.Borrow(t.Context(), "v", "a restore"); return err },
+	} {
+		g := testGateway(t, newMeta(t), "h1")
+		var own atomic.Int32 // polls until the command's client is gone
+		g.cfg.Users = func(string) int {
+			if own.Add(-1) >= 0 {
+				return 2
+			}
+			return 1 // the other
 		}
-		return 1 // a VM
-	}
-	if _, err := g.Attach(t.Context(), "v", false); err != nil {
-		t.Fatal(err)
-	}
-	l, err := g.Borrow(t.Context(), "v", "a test")
-	if err != nil {
-		t.Fatal(err)
-	}
-	own.Store(1)
-	if err := g.Return(t.Context(), l); err != nil {
-		t.Fatal(err)
-	}
-	if polls := 1 - own.Load(); polls < 2 || polls > 3 {
-		t.Errorf("the clients were counted %d times", polls)
+		if err := use(g); err != nil {
+			t.Fatal(err)
+		}
+		l, err := g.Borrow(t.Context(), "v", "a test")
+		if err != nil {
+			t.Fatal(err)
+		}
+		own.Store(1)
+		if err := g.Return(t.Context(), l); err != nil {
+			t.Fatal(err)
+		}
+		if polls := 1 - own.Load(); polls < 2 || polls > 3 {
+			t.Errorf("beside %s, the clients were counted %d times", other, polls)
+		}
 	}
 }
 
