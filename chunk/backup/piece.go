@@ -86,8 +86,9 @@ func sizeOf(pieces []piece) (n int64) {
 }
 
 const (
-	// batchBytes is the most volume data that one request reads.
-	batchBytes     = 4 << 20
+	// batchBytes is the most volume data that one request reads. With less, a restore from distant storage waits for
+	// round trips (ADR 102).
+	batchBytes     = 8 << 20
 	maxStoredBatch = batchBytes / packedPieceBytes * (packedPieceBytes + maxPieceOverhead)
 	// batchWorkers is the number of requests in flight for a range that is spread over several packs.
 	batchWorkers = 4

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -68,4 +69,23 @@ func TestLimitedBackupAndRestore(t *testing.T) {
 		ok(t, r.Limited(PieceBytes).Restore(t.Context(), x, bytes.NewReader(to), to, func(int64) {}))
 		took("the resumed restore", 2*time.Second)
 	})
+}
+
+func TestRestoreReadsLargeRanges(t *testing.T) {
+	gets := 0
+	r, _, _ := watched(t, InitOptions{}, func(what, name string) error {
+		if what == "get" && strings.HasPrefix(name, dataDir) {
+			gets++
+		}
+		return nil
+	})
+	x, all := &Index{Volume: "db", ID: "1", SizeBytes: ChunkBytes}, Dirty{}
+	all.Add(0, x.SizeBytes)
+	ok(t, r.Begin(t.Context(), x))
+	ok(t, r.Create(t.Context(), x, nil, all, ones{}, func(int64) {}))
+	gets = 0
+	mustHold(t, r, x, bytes.Repeat([]byte{1}, ChunkBytes))
+	if want := 1 + ChunkBytes/(8<<20); gets != want {
+		t.Errorf("a chunk and its list took %d requests, want %d", gets, want)
+	}
 }
