@@ -171,6 +171,23 @@ func TestMemoryForRequestsIsBounded(t *testing.T) {
 	}
 }
 
+func TestLargeReadsAreSubmittedInTurns(t *testing.T) {
+	r := newRig(t, virtio.Config{})
+	r.vol.keep = true
+	r.connect()
+	sizes := []int{mib, mib, turnBytes / 2, turnBytes / 2, 4 * kib}
+	for slot, n := range sizes {
+		r.q.Add(slot, virtio.Request{Type: virtio.Read, Data: []virtio.Range{r.data(slot*mib, n)}})
+	}
+	must(t, r.q.Kick())
+	r.awaitKept(len(sizes)) // none waits for an earlier one to complete
+	r.vol.release()
+	r.answers(len(sizes))
+	if want := []int{1, 1, 2, 1}; !slices.Equal(r.vol.batches, want) {
+		t.Errorf("the volume got batches of %v, want %v", r.vol.batches, want)
+	}
+}
+
 // load keeps a queue busy with writes and reads of one block for each slot, and checks that each read
 // returns the write before it. After count requests, it ends once more returns false.
 func (r *rig) load(queue, count int, more func() bool) error {

@@ -30,6 +30,10 @@ import (
 
 const keptSegments = 64 // a longer list is not kept for the next request
 
+// turnBytes limits the reads that one step submits, unless there is only one. Those that the read cache
+// serves are then copied to the guest while their data is in the CPU's cache, and the next reuse their buffers.
+const turnBytes = 512 << 10
+
 // requestBackoff spaces the attempts of a held request.
 var requestBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: 4 * time.Second}
 
@@ -234,11 +238,16 @@ func (q *queue) parse(head uint16) error {
 // budget is woken by an operation of its own.
 func (q *queue) prepare() {
 	all, fua := q.d.srv.cfg.Held, q.s.features&featureFlush == 0 // a driver that cannot flush expects no cache
-	count := 0
+	count, read := 0, int64(0)
 	for _, r := range q.waiting {
 		n := int64(r.nextBytes())
 		if n > 0 && len(q.submitted) > 0 && (q.d.bytes.Load()+n > deviceBytes || all.Load()+n > q.d.srv.cfg.MaxHeld) {
 			break
+		}
+		if r.kind == volume.OpRead {
+			if read += n; count > 0 && read > turnBytes {
+				break // the next step follows at once
+			}
 		}
 		op := r.nextOp(q, fua)
 		q.charge(n)

@@ -29,6 +29,7 @@ type memVolume struct {
 	keep     bool
 	kept     []*volume.Op
 	seen     []volume.Op // every submitted operation
+	batches  []int       // the number of operations in each call
 }
 
 func (v *memVolume) with(f func()) {
@@ -46,6 +47,7 @@ func (v *memVolume) ReadOnly() bool                      { return v.readOnly }
 func (v *memVolume) Extents(_, n uint64) []volume.Extent { return []volume.Extent{{Len: n}} }
 
 func (v *memVolume) Submit(ops []*volume.Op) {
+	v.with(func() { v.batches = append(v.batches, len(ops)) })
 	for _, op := range ops {
 		v.mu.Lock()
 		v.seen = append(v.seen, *op)
