@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chunk/blockcache"
+	"github.com/cairnstore/cairn/chunk/client"
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
@@ -222,6 +223,7 @@ func (r *runner) Replies(rs []*wire.Reply) {
 			r.err, r.stopped = rep.Err(), true
 		}
 		r.ready = append(r.ready, rep.ID)
+		client.Discard(rep) // as a gateway does; otherwise each read would allocate its buffer
 	}
 	if !r.busy {
 		r.refill()

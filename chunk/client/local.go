@@ -5,6 +5,7 @@ package client
 import (
 	"sync"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -39,6 +40,14 @@ func Local(s Submitter, h Handler) Link {
 	l.idle = sync.NewCond(&l.mu)
 	h.Up(localGen)
 	return l
+}
+
+// Discard recycles a reply and its data. It is for the last receiver, once it needs neither.
+func Discard(r *wire.Reply) {
+	if r.Pooled {
+		buffers.Put(r.Data)
+	}
+	r.Recycle()
 }
 
 // enter registers a call that Close must wait for. It returns false after Close.
