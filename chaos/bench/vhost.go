@@ -19,13 +19,15 @@ import (
 
 // vhostJobs have targets relative to the same volume through QEMU and NBD. Both transports pay alike for the
 // replication and the syncs of a write, so even a minimal server with three replicas gains only about 1.7, 1.5 and
-// 1.55 times in the three kinds of writes. Their targets are 0.9 of that.
+// 1.55 times in the three kinds of writes. Their targets are 0.9 of that. So is the target of reads at depth 1,
+// which mostly wait for the driver to wake up: a volume that only copies from memory gains about 4.7 times
+// (BenchmarkRead in nbd/vhost).
 var vhostJobs = []virtioJob{
 	{name: "4k random write, depth 32", kind: virtio.Write, bytes: 4 << 10, depth: 32, target: 1.5},
 	{name: "4k random write, depth 1", kind: virtio.Write, bytes: 4 << 10, depth: 1, target: 1.3},
 	{name: "4k write + flush", kind: virtio.Write, bytes: 4 << 10, depth: 1, flush: true, target: 1.4},
 	{name: "4k random read, depth 32", kind: virtio.Read, bytes: 4 << 10, depth: 32, target: 3.5},
-	{name: "4k random read, depth 1", kind: virtio.Read, bytes: 4 << 10, depth: 1, target: 5},
+	{name: "4k random read, depth 1", kind: virtio.Read, bytes: 4 << 10, depth: 1, target: 4.2},
 	{name: "1M read, depth 4", kind: virtio.Read, bytes: 1 << 20, depth: 4, inOrder: true, target: 2},
 }
 

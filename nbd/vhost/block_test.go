@@ -246,3 +246,20 @@ func TestSeveralQueuesUnderLoad(t *testing.T) {
 		wg.Wait()
 	}
 }
+
+// BenchmarkRead measures the transport alone: reads at depth 1 from a volume that only copies from memory.
+func BenchmarkRead(b *testing.B) {
+	r := start(b, virtio.Config{})
+	data := []virtio.Range{r.data(0, 4*kib)}
+	for b.Loop() {
+		r.q.Add(0, virtio.Request{Type: virtio.Read, Offset: rand.Uint64N(4096) * 4 * kib, Data: data})
+		err := r.q.Kick()
+		if err == nil {
+			_, err = r.q.Wait(r.ctx)
+		}
+		if err != nil {
+			b.Fatal(err)
+		}
+		r.vol.with(func() { r.vol.seen, r.vol.batches = r.vol.seen[:0], r.vol.batches[:0] })
+	}
+}
