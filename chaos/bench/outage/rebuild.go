@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // This file contains the outage that loses a store and measures the rebuild.
@@ -32,7 +31,7 @@ func rebuild(ctx context.Context, l *lab) error {
 			return err
 		}
 		from := load.History().NowNs()
-		if err := linux.Sleep(ctx, idleFor); err != nil {
+		if err := l.awaitBaseline(ctx); err != nil {
 			return err
 		}
 		idle := p99(load.History(), from)
@@ -59,6 +58,13 @@ func rebuild(ctx context.Context, l *lab) error {
 		}
 	}
 	return l.stop()
+}
+
+// awaitBaseline waits for idleFor. It polls as the wait for a rebuild does, because those commands compete with the
+// client for the CPUs.
+func (l *lab) awaitBaseline(ctx context.Context) error {
+	end := time.Now().Add(idleFor)
+	return l.awaitMembers(ctx, "the baseline is measured", func(map[string]bool) bool { return time.Now().After(end) })
 }
 
 // lose kills a host that has a replica, other than the gateway's, and returns when the volume has

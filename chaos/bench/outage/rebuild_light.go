@@ -55,10 +55,7 @@ func (l *lab) lightRound(ctx context.Context, uri string, guestFirst bool) (r li
 			return r, err
 		}
 		if guest {
-			end := time.Now().Add(idleFor)
-			r.before, _, err = l.besideLightGuest(ctx, uri, func() error { // it polls as the wait for a rebuild does
-				return l.awaitMembers(ctx, "the baseline is measured", func(map[string]bool) bool { return time.Now().After(end) })
-			})
+			r.before, _, err = l.besideLightGuest(ctx, uri, func() error { return l.awaitBaseline(ctx) })
 			if err != nil {
 				return r, err
 			}
