@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -18,7 +19,7 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
-var benchCases = append([]benchCase{
+var benchCases = slices.Concat([]benchCase{
 	{name: "neighbour", figure: "p99 of 500 writes of 16k a second in ms, beside a busy database ÷ alone",
 		prepare: (*caseRun).twoVolumes, measure: (*caseRun).neighbour},
 	{name: "stream", figure: "commits a second, beside a stream of 1M writes ÷ alone",
@@ -45,7 +46,7 @@ var benchCases = append([]benchCase{
 	{name: "kill", figure: "longest write in ms, after a kill -9 of a replica's host ÷ before",
 		hardware: hardware{filesIn: testbed.Dir}, // where earlier releases use AIO too, which delays the end of a process
 		prepare:  (*caseRun).smallVolume, measure: (*caseRun).kill},
-}, referenceCases...)
+}, referenceCases, compressorCases)
 
 const (
 	hotBytes = 4 << 20 // the written part of a small volume

@@ -51,7 +51,7 @@ func Essentials(v *pb.Volume) *pb.Volume {
 		Replicas: v.Replicas, Epoch: v.Epoch, Revision: v.Revision, DeletedUnixNs: v.DeletedUnixNs, ShrunkFrom: v.ShrunkFrom, CutUpto: v.CutUpto,
 		Top: v.Top, LastLayer: v.LastLayer, Origin: v.Origin, WrappedBy: v.WrappedBy, Owner: v.Owner, Unfinished: v.Unfinished,
 		CreatedUnixNs: v.CreatedUnixNs, Domain: v.Domain, Thick: v.Thick, Tags: v.Tags, WasPlain: v.WasPlain, Parting: v.Parting, UndoUnixNs: v.UndoUnixNs, History: v.History,
-		SharedWith: v.SharedWith}
+		SharedWith: v.SharedWith, Uncompressed: v.Uncompressed}
 	if v.Recovered != nil {
 		out.Recovered = &pb.Recovered{}
 	}

@@ -91,7 +91,7 @@ type recordRest struct {
 // covers reports whether a volume's changes can wait.
 func (r recordRest) covers(v *pb.Volume) bool {
 	strip := func(v *pb.Volume) *pb.Volume {
-		v = essentials(v)
+		v = rescue.Essentials(v)
 		v.Revision, v.ChunkCount = 0, 0
 		for _, m := range v.Members {
 			m.Mark = nil
@@ -347,13 +347,6 @@ func callForRecord(s *hostStore, f func() error) error {
 	}
 }
 
-// essentials returns the part of a volume's row that belongs in a record.
-func essentials(v *pb.Volume) *pb.Volume {
-	out := rescue.Essentials(v)
-	out.Uncompressed = v.Uncompressed
-	return out
-}
-
 // describeVolume fills a record from the metadata. It returns false for a volume that is unknown, or closed after
 // a restore of the metadata: its old record is then the better one.
 func describeVolume(ctx context.Context, meta querier, id ids.VolumeID, withChunks bool, rec *rescue.Record) (bool, error) {
@@ -367,7 +360,7 @@ func describeVolume(ctx context.Context, meta querier, id ids.VolumeID, withChun
 	if err != nil || rep.Volumes[0].RestoredUnixNs > 0 {
 		return false, err
 	}
-	v := essentials(rep.Volumes[0])
+	v := rescue.Essentials(rep.Volumes[0])
 	rec.Cluster, rec.Volume, rec.Runs, rec.Moment = rep.ClusterUuid, v, rep.Runs, rep.Moment
 	rec.Watched = max(rec.Watched, rep.Revision) // the watch may not have delivered the last change yet
 
