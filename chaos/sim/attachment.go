@@ -326,6 +326,7 @@ func (l *localLink) send(reqs []*wire.Request) {
 
 // Replies implements wire.Sink.
 func (l *localLink) Replies(rs []*wire.Reply) {
+	l.n.w.compression.answered(l.n, l, rs)
 	if rs = l.n.forGateway(rs); len(rs) == 0 || l.closed || l.p.a.dead {
 		return
 	}

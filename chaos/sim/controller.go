@@ -50,7 +50,8 @@ func (w *world) boot() {
 		w.violate("sim", "cannot register the hosts")
 		return
 	}
-	make := &pb.CreateVolume{Name: volumeName, SizeBytes: volumeBytes, Replicas: uint32(w.shape.replicas), ChunkBytes: chunkBytes, Tenant: w.tenant()}
+	make := &pb.CreateVolume{Name: volumeName, SizeBytes: cmp.Or(w.shape.size, volumeBytes), Replicas: uint32(w.shape.replicas), ChunkBytes: chunkBytes,
+		Tenant: w.tenant(), Thick: w.shape.thick}
 	if w.shape.large {
 		make.SizeBytes = largeVolumeBytes
 	}

@@ -70,7 +70,7 @@ func (n *node) usage() *pb.StoreUsage {
 		condition = pb.StoreUsage_NO_SPACE
 	}
 	return &pb.StoreUsage{Store: m.Store, Run: m.Run, Lsn: m.Lsn, Condition: condition,
-		CapacityBytes: u.CapacityBytes, UsedBytes: u.UsedBytes, LiveBytes: u.LiveBytes, RoomBytes: &u.RoomBytes, State: u.State}
+		CapacityBytes: u.CapacityBytes, UsedBytes: u.UsedBytes, LiveBytes: u.OccupiedBytes, RoomBytes: &u.RoomBytes, State: u.State}
 }
 
 func (n *node) mark() *pb.StoreMark {

@@ -182,8 +182,10 @@ type shape struct {
 	grace           time.Duration // a member that is offline for longer is rebuilt elsewhere
 	vms             bool          // the run has VMs, which the leader manages
 	sealed          bool          // the volume is encrypted
+	thick           bool          // the volume's space is reserved; only in runs with compression
 
 	// No seed draws these; only tests set them.
+	size       uint64        // of the volume; 0: volumeBytes
 	quota      bool          // the volume's tenant has a physical quota
 	tasks      bool          // the run has tasks; it cannot have VMs or corruption too
 	inPlace    bool          // some of the tasks are restores in place
@@ -211,6 +213,9 @@ func (s shape) String() string {
 	}
 	if s.sealed {
 		out += ", encrypted"
+	}
+	if s.thick {
+		out += ", thick"
 	}
 	if s.local {
 		out += ", gateway and store share a process"

@@ -22,7 +22,8 @@ type ballast struct {
 	full   bool
 	over   bool
 
-	churning int // the life of the store in which an overwrite is pending, or 0
+	values   func(n uint64) uint64 // of its blocks; nil: zeros
+	churning int                   // the life of the store in which an overwrite is pending, or 0
 }
 
 const (
@@ -34,6 +35,9 @@ const (
 // fillUp injects a full-disk fault.
 func (in *injector) fillUp(f Fault, n *node) {
 	b := &ballast{n: n, volume: firstBallast + ids.VolumeID(len(in.ballasts)), tight: f.Arg%4 == 0}
+	if in.w.compression != nil {
+		b.values = anyValue
+	}
 	in.ballasts = append(in.ballasts, b)
 	b.more()
 	if f.Arg%3 > 0 {
@@ -81,7 +85,11 @@ func (b *ballast) write(first uint64, count uint32, v ids.Version) *wire.Request
 	q := &wire.Request{Kind: wire.Write, Volume: b.volume, Chunk: ids.ChunkID(1 + first/per), Block: ids.Block(first % per), Count: count,
 		Version: v, Epoch: ids.MaxEpoch, Data: make([]byte, count*ids.BlockSize)}
 	for i := range q.Count {
-		q.Sums = append(q.Sums, wire.BlockSum(q.Volume, q.Chunk, 0, q.Block+ids.Block(i), v, q.Data[:ids.BlockSize]))
+		data := q.Data[i*ids.BlockSize:][:ids.BlockSize]
+		if b.values != nil {
+			fill(data, b.values(first+uint64(i)+uint64(v)))
+		}
+		q.Sums = append(q.Sums, wire.BlockSum(q.Volume, q.Chunk, 0, q.Block+ids.Block(i), v, data))
 	}
 	return q
 }
@@ -152,12 +160,12 @@ func (w *world) withoutRoom() {
 }
 
 // mayLackRoom reports whether a write may fail for lack of space, because some of its blocks are
-// unallocated or belong to a snapshot.
+// unallocated, belong to a snapshot, or are compressed on an overcommitted store.
 func (c *checker) mayLackRoom(o *op) bool {
 	if len(c.w.faults.ballasts) == 0 {
 		return false
 	}
-	if c.w.shape.cuts > 0 || len(c.snaps) > 0 {
+	if c.w.shape.cuts > 0 || len(c.snaps) > 0 || c.w.compression.neededRoomSince(o.at) {
 		return true
 	}
 	lacks := false

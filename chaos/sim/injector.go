@@ -41,6 +41,9 @@ func newWorld(cfg Config) *world {
 		w.shape.vms, w.shape.local = true, true
 	}
 	w.shape.sealed = cfg.Seed%3 == 2
+	if cfg.Compress { // these two kinds of volumes are not compressed, so few runs have them
+		w.shape.sealed, w.shape.thick = cfg.Seed%9 == 2, cfg.Seed%9 == 4
+	}
 	if cfg.shape != nil {
 		w.shape = *cfg.shape
 	}
@@ -81,6 +84,9 @@ func newWorld(cfg Config) *world {
 	}
 	if w.shape.healing != nil {
 		w.healing = newHealingRun(w)
+	}
+	if cfg.Compress {
+		w.compression = newCompressionRun(w)
 	}
 	return w
 }

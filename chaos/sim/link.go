@@ -261,6 +261,7 @@ func (c *conn) arriveServer(in time.Duration) {
 
 // Replies implements wire.Sink for the store's replies.
 func (c *conn) Replies(rs []*wire.Reply) {
+	c.n.w.compression.answered(c.n, c, rs)
 	if rs = c.l.n.forGateway(rs); len(rs) == 0 || c.clientGone || c.serverDead {
 		return
 	}

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math"
 	"slices"
@@ -177,22 +176,4 @@ func (r *register) String() string {
 			num(v.deadline), num(v.first), num(v.last), v.read, v.covered)
 	}
 	return b.String()
-}
-
-// fill fills a register's bytes with a value.
-func fill(b []byte, id uint64) {
-	for i := 0; i < len(b); i += 8 {
-		binary.LittleEndian.PutUint64(b[i:], id)
-	}
-}
-
-// decode returns the value in a register's bytes, and false if they mix several writes.
-func decode(b []byte) (uint64, bool) {
-	id := binary.LittleEndian.Uint64(b)
-	for i := 8; i < len(b); i += 8 {
-		if binary.LittleEndian.Uint64(b[i:]) != id {
-			return id, false
-		}
-	}
-	return id, true
 }

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// WriteReplay writes what Run needs to repeat a run: the seed, the number of operations, and one
-// fault per line. Lines that start with # are comments.
+// WriteReplay writes what Run needs to repeat a run: the seed, the number of operations, whether
+// stores compress, and one fault per line. Lines that start with # are comments.
 func WriteReplay(out io.Writer, r *Result) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "# %s\n", r.Shape)
@@ -20,6 +20,9 @@ func WriteReplay(out io.Writer, r *Result) error {
 		fmt.Fprintf(&b, "# %s at %s: %s\n", f.Guarantee, stamp(f.At), strings.ReplaceAll(f.Text, "\n", "\n# "))
 	}
 	fmt.Fprintf(&b, "seed %d\nsteps %d\n", r.Config.Seed, r.Config.Steps)
+	if r.Config.Compress {
+		b.WriteString("compression\n")
+	}
 	for _, f := range r.Faults {
 		fmt.Fprintln(&b, f)
 	}
@@ -39,6 +42,8 @@ func ReadReplay(in io.Reader) (Config, error) {
 		var err error
 		switch {
 		case l == "" || l[0] == '#':
+		case l == "compression":
+			cfg.Compress = true
 		case strings.HasPrefix(l, "seed "):
 			_, err = fmt.Sscanf(l, "seed %d", &cfg.Seed)
 		case strings.HasPrefix(l, "steps "):

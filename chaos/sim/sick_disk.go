@@ -11,8 +11,10 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // Only runs with sick disks have these kinds, so Kinds and replay files lack them.
@@ -115,6 +117,25 @@ func (d *faultyDisk) corrupt(id uint64) bool {
 		if got, whole := decode(b); whole && got == id {
 			d.mem.Flip(off+d.w.rng.Int64N(ids.BlockSize), 0)
 			d.sick.damaged, found = true, true
+		}
+	}
+	return d.w.compression != nil && d.corruptCompressed(id) || found
+}
+
+// corruptCompressed does the same for the compressed copies, which it finds by the start of their frames.
+func (d *faultyDisk) corruptCompressed(id uint64) (found bool) {
+	const frameStart, magic = 7, "\x28\xb5\x2f\xfd"
+	segment, b := make([]byte, segmentBytes), make([]byte, ids.BlockSize)
+	for off := int64(firstSegment); off < d.Size() && d.mem.ReadNow(segment, off); off += segmentBytes {
+		for at := 0; at < segmentBytes; at += wire.CompressedUnit {
+			if string(segment[at+frameStart:][:len(magic)]) != magic || !store.Decompress(b, segment[at:]) {
+				continue
+			}
+			if got, whole := decode(b); whole && got == id {
+				d.mem.Flip(off+int64(at+d.w.rng.IntN(wire.MinCompressed)), 0)
+				d.sick.damaged, found = true, true
+				d.w.reached["compressed block corrupted"]++
+			}
 		}
 	}
 	return found

@@ -27,6 +27,8 @@
 //	store_node.go      a chunk server process with its connections and its store
 //	store_index.go     where a store's index is; moving, damaging and rebuilding it
 //	store_growth.go    stores that grow while they serve
+//	compression.go     stores that compress, and their invariants
+//	rescue.go          what can be read from the disk of a stopped store
 //	gc.go              the stores' garbage collection
 //	link.go            a connection: ordered, cut at any request, stalled in one direction
 //	gateway.go         the gateway process, as chunk/gateway in virtual time
@@ -51,6 +53,7 @@
 //	protection.go      policies, retention, backups and sweeps, which are in package protection
 //	coroutine.go       blocking production code
 //	workload.go        the clients, which write unique values
+//	values.go          the bytes of those values
 //	large_requests.go  requests up to the protocol's limits, and the bound on what is in flight
 //	register.go        checks of ordering and durability (P1, P2, P3) per block
 //	checker.go         the other guarantees, and convergence
@@ -71,8 +74,10 @@ type Config struct {
 	Steps  int     // client operations; 0: 2,000
 	Faults []Fault // nil: drawn from the seed; empty: none
 	Trace  bool    // record events in Result.Trace
-	shape  *shape  // nil: drawn from the seed
-	unfair bool    // also inject unfair faults, for a run that must fail
+	// Compress lets some of the stores compress, and varies how well the clients' blocks do.
+	Compress bool
+	shape    *shape // nil: drawn from the seed
+	unfair   bool   // also inject unfair faults, for a run that must fail
 }
 
 // Result is the outcome of a run.
@@ -90,7 +95,7 @@ type Result struct {
 
 // Failure is a violated guarantee.
 type Failure struct {
-	Guarantee string // P1 to P8, "converge", "heal", "bound", "quota", "task", "backup" or "retention"
+	Guarantee string // P1 to P8, "converge", "heal", "bound", "space", "quota", "task", "backup" or "retention"
 	At        time.Duration
 	Text      string
 }
@@ -126,6 +131,9 @@ func Run(cfg Config) *Result {
 	w.play()
 	w.stats.Virtual, w.stats.Begun = w.now, w.load.begun
 	shape := w.shape.String()
+	if cfg.Compress {
+		shape += ", compression"
+	}
 	if w.protects() {
 		shape += ", backup policies"
 		w.protect()
@@ -182,6 +190,7 @@ func (w *world) play() {
 	}
 	if w.restoreMetadata(); !w.awaitsRecovery() {
 		w.lastCut()
+		w.compression.checkAtRest()
 	}
 	w.finish()
 }

@@ -199,7 +199,7 @@ func TestSameSeedSameHash(t *testing.T) {
 
 // A run is reproduced exactly from its replay file.
 func TestReplayFile(t *testing.T) {
-	r := Run(Config{Seed: 7, Steps: 600})
+	r := Run(Config{Seed: 7, Steps: 600, Compress: true})
 	var file bytes.Buffer
 	if err := WriteReplay(&file, r); err != nil {
 		t.Fatal(err)

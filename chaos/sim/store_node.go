@@ -250,6 +250,7 @@ func (n *node) steps(life int) {
 			return
 		}
 		if n.pausedUntil <= n.w.now {
+			n.w.compression.steer(n)
 			n.store.Step(n.w.now)
 			if !n.stepIndex() {
 				return
@@ -339,6 +340,7 @@ func (n *node) submit(c wire.Sink, reqs []*wire.Request) {
 			c.Replies([]*wire.Reply{{Kind: wire.Ping, ID: q.ID}})
 		} else {
 			batch = append(batch, q)
+			n.w.compression.received(n, c, q)
 		}
 	}
 	if len(batch) > 0 {

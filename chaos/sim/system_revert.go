@@ -50,7 +50,7 @@ func equalButForChunks(a, b *pb.Volume) bool {
 func (n *node) knowledge() *pb.StoreKnowledge {
 	k := &pb.StoreKnowledge{}
 	for _, id := range slices.Sorted(maps.Keys(n.opened.Volumes())) {
-		if id >= firstBallast && id < firstBallast+ids.VolumeID(len(n.w.faults.ballasts)) {
+		if id >= firstBallast && id < firstBallast+ids.VolumeID(len(n.w.faults.ballasts)) || id == neighbour {
 			continue
 		}
 		k.LastVolume, k.LastChunk = uint64(id), max(k.LastChunk, uint64(n.opened.LastChunk(id)))

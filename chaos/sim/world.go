@@ -38,6 +38,8 @@ type world struct {
 	large    *largeLoad  // nil in runs without large requests
 	healing  *healingRun // nil in runs whose faults all end
 
+	compression *compressionRun // nil in runs without compression
+
 	reached map[string]int // counts of rare situations, which tests require their runs to reach
 
 	processes map[*process]bool // waiting coroutines

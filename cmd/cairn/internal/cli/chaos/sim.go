@@ -77,6 +77,7 @@ With -o json, each seed prints one object, and the trace goes to standard error.
 	}
 	cmd.Flags().Uint64Var(&cfg.Seed, "seed", 1, "random seed")
 	cmd.Flags().IntVar(&cfg.Steps, "steps", 2000, "number of client operations")
+	cmd.Flags().BoolVar(&cfg.Compress, "compression", false, "let some of the stores compress")
 	cmd.Flags().BoolVar(&forever, "forever", false, "continue with the next seed until one fails")
 	cmd.Flags().StringVar(&file, "out", "cairn-sim.replay", "file to which a failing run is saved")
 	return out.On(cmd)
