@@ -1,9 +1,11 @@
 package sim
 
 import (
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -57,14 +59,34 @@ func testCompressionInOtherRuns(t *testing.T, seeds int) {
 		config func(uint64) Config
 		wanted []string
 	}{
-		{"sick disks", sickDisks, []string{"compressed blocks on a sick disk", "compressed block corrupted"}},
+		{"sick disks", sickDisks, []string{"compressed blocks on a sick disk"}},
+		{"corrupt blocks", corruptBlocks, []string{"compressed block corrupted"}},
 		{"crowded disk", sickCrowdedDisk, []string{"store overcommitted", "overwrite waits"}},
 		{"permanent failures", permanentFailures, []string{"compressed copy installed"}},
 		{"merges", shortLivedSnapshots, []string{mergedCompressed}},
 		{"clones", cachedClones, []string{"compressed block rescued"}},
 	} {
-		t.Run(c.name, func(t *testing.T) { runCompressed(t, seeds, c.config, c.wanted[:min(len(c.wanted), seeds/10)]...) })
+		t.Run(c.name, func(t *testing.T) {
+			if seeds < 10 {
+				c.wanted = nil
+			}
+			runCompressed(t, seeds, c.config, c.wanted...)
+		})
 	}
+}
+
+// corruptBlocks is a run in which one store keeps losing blocks, while it is scrubbed, copied from and merged.
+func corruptBlocks(seed uint64) Config {
+	const steps = 600
+	s := shape{sick: true, hosts: 4, replicas: 2 + int(seed%2), local: seed%4 < 2, flushes: 25, zeros: 10, cuts: 1, grace: time.Hour, think: 100 * ms}
+	r := rand.New(rand.NewPCG(seed, 9))
+	var plan []Fault
+	for at := 200; at < steps; at += 20 {
+		kind := drawKind(r, []weight{{startScrub, 2}, {Hint, 2}, {Snapshot, 2}, {Remove, 2}, {Takeover, 1}})
+		plan = append(plan, Fault{At: at, Kind: corruptBlock, Arg: r.Uint64N(1 << 40)},
+			Fault{At: at + r.IntN(20), Kind: kind, Host: r.IntN(s.hosts), Gate: r.IntN(s.hosts), Arg: r.Uint64N(1 << 40)})
+	}
+	return Config{Seed: seed, Steps: steps, Faults: plan, shape: &s}
 }
 
 // All runs of a process share the encoder and the decoders.
