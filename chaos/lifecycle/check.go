@@ -37,6 +37,7 @@ func (r *round) checkSettings(m *model) error {
 			{"tenant", seen.Tenant, v.tenant},
 			{"tag", seen.Tags["note"], v.tag},
 			{"IOPS limit", int(seen.Qos.GetIopsMax()), v.iops},
+			{"opt-out of compression", seen.Uncompressed, v.uncompressed},
 			{"snapshots", fmt.Sprint(userSnapshots(seen)), fmt.Sprint(sortedKeys(v.snapshots))},
 		} {
 			if s.got != s.want {

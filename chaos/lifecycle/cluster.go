@@ -71,7 +71,8 @@ type site struct {
 	emptied   bool // a disk was taken out of a running host
 	meta      *client.Client
 
-	hasSafeCopies bool // its exports are of one instant, and its copies of encrypted data need --no-encrypt
+	hasSafeCopies  bool // its exports are of one instant, and its copies of encrypted data need --no-encrypt
+	hasCompression bool // release 1.2.0 lacks it
 
 	rebuildsSoon bool   // the hosts have a short replace_after
 	bootID       string // not "": daemons start with it instead of this machine's

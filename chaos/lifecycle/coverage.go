@@ -24,7 +24,8 @@ type Count struct {
 // attempted at any later time in the life of that volume. An operation on a host or on the cluster
 // counts for all volumes.
 type coverage struct {
-	steps   int // commands and machine events; writes of guests are not counted
+	steps   int    // commands and machine events; writes of guests are not counted
+	saved   uint64 // bytes of the guests' blocks, after the step "compress"
 	counts  map[string]*Count
 	pairs   map[string]map[string]int
 	history map[string][]string // of each volume of one round: the operations done to it
@@ -79,7 +80,7 @@ func (c *coverage) meet(first, second string, times int) {
 
 // merge adds the counts of another round.
 func (c *coverage) merge(o *coverage) {
-	c.steps += o.steps
+	c.steps, c.saved = c.steps+o.steps, c.saved+o.saved
 	for name, n := range o.counts {
 		sum := c.count(name)
 		sum.Done, sum.Refused, sum.Interrupted = sum.Done+n.Done, sum.Refused+n.Refused, sum.Interrupted+n.Interrupted

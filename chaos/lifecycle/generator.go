@@ -36,6 +36,8 @@ type generator struct {
 	slow      []*operation // those that were drawn
 	queue     []Step
 	episode   episode
+
+	compressAt int // the step from which "compress" is due; 0 for never
 }
 
 // essential operations are in every round.
@@ -120,6 +122,9 @@ func withPartners(chosen []string) (enabled []*operation) {
 func (g *generator) next() Step {
 	if len(g.queue) == 0 {
 		g.queueEpisode()
+	}
+	if len(g.queue) == 0 {
+		g.queueCompression()
 	}
 	for len(g.queue) == 0 {
 		op := g.operation()

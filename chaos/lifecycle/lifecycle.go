@@ -85,6 +85,8 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	run := &run{Config: cfg, dir: dir, total: newCoverage()}
 	help, _ := exec.CommandContext(ctx, cfg.Program, "volume", "export", "--help").Output() // the first round reports a program that does not run
 	run.hasSafeCopies = strings.Contains(string(help), "--no-encrypt")
+	help, _ = exec.CommandContext(ctx, cfg.Program, "volume", "set", "--help").Output()
+	run.hasCompression = strings.Contains(string(help), "--compression")
 	_, missing := platform.System{}.FindQEMU()
 	if run.hasQEMU = missing == nil; cfg.Guests && missing != nil {
 		return nil, missing
@@ -112,11 +114,12 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 
 type run struct {
 	Config
-	dir           string
-	hasSafeCopies bool
-	hasQEMU       bool
-	nextRelease   func() (program string, err error)
-	looksFor      rule // of the failure that is being shrunk
+	dir            string
+	hasSafeCopies  bool
+	hasCompression bool
+	hasQEMU        bool
+	nextRelease    func() (program string, err error)
+	looksFor       rule // of the failure that is being shrunk
 
 	mu      sync.Mutex // guards the rest
 	rounds  int        // begun
@@ -166,7 +169,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		defer tracing.Unlock()
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
-	r.meanwhile, r.hasSafeCopies = r.tendMeanwhile, run.hasSafeCopies
+	r.meanwhile, r.hasSafeCopies, r.hasCompression = r.tendMeanwhile, run.hasSafeCopies, run.hasCompression
 	r.rebuildsSoon = run.PermanentFailures || script != nil && slices.ContainsFunc(script.Steps, losesForGood)
 	r.sickDisks = run.SickDisks || r.rebuildsSoon || script != nil && slices.ContainsFunc(script.Steps, func(s Step) bool { return operationNamed(s.Op).sick })
 	shape, next, wanted := run.course(r, number, goal)
@@ -213,6 +216,9 @@ func (run *run) course(r *round, number int, goal []pair) (shape Shape, next fun
 	g, shape := newGenerator(r, run.Seed, uint64(number))
 	if goal == nil {
 		g.episode = episodeOfRound(run.Seed, uint64(number))
+		if number%3 > 0 {
+			g.compressAt = 10 * (1 + (number-1)%7)
+		}
 		return shape, g.next, func() bool { return true }
 	}
 	next, more = g.pursue(goal)

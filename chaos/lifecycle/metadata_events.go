@@ -205,6 +205,9 @@ func (r *round) catchUp(ctx context.Context, id string, latest *volume, backup *
 	if seen.Tenant == latest.tenant {
 		v.tenant = latest.tenant
 	}
+	if seen.Uncompressed == latest.uncompressed {
+		v.uncompressed = latest.uncompressed
+	}
 	for offset, values := range v.contents {
 		if offset >= v.size && !slices.Contains(values, 0) {
 			return violated(data, "after the metadata was restored, %s ends at byte %d, before its data at byte %d", v.name, v.size, offset)

@@ -7,6 +7,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"maps"
+	"math/rand/v2"
 	"slices"
 )
 
@@ -34,13 +35,18 @@ func windows(size int64) (offsets []int64) {
 // A stamp numbers a write within its round. 0 stands for zeros.
 type stamp uint64
 
+// noiseBytes says, by stamp, how many random bytes follow the first 16 of a block. The last two kinds do not compress.
+var noiseBytes = [...]int{0, 1000, 2000, 3200, 3800, blockBytes - 16}
+
 // blockOf returns the bytes that a write puts into the block at an offset.
 func blockOf(s stamp, offset int64) []byte {
 	if s == 0 {
 		return make([]byte, blockBytes)
 	}
 	unit := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(s)), uint64(offset))
-	return bytes.Repeat(unit, blockBytes/len(unit))
+	block := bytes.Repeat(unit, blockBytes/len(unit))
+	_, _ = rand.NewChaCha8([32]byte(block)).Read(block[len(unit):][:noiseBytes[s%stamp(len(noiseBytes))]]) // it never fails
+	return block
 }
 
 // stampOf is the reverse of blockOf; false if no write has put these bytes there.
@@ -115,6 +121,8 @@ type volume struct {
 	tag        string
 	iops       int
 	snapshots  map[string]snapshot
+
+	uncompressed bool // it has opted out of compression
 }
 
 type snapshot struct {
@@ -189,7 +197,7 @@ func (m *model) add(name string, from image, replicas int, keys ...string) *volu
 // restore makes a volume from a backup.
 func (m *model) restore(b backup, name string, replicas int, keys []string) {
 	v := m.add(name, b.image, replicas, keys...)
-	v.tenant, v.tag, v.iops = b.of.tenant, b.of.tag, b.of.iops
+	v.tenant, v.tag, v.iops, v.uncompressed = b.of.tenant, b.of.tag, b.of.iops, b.of.uncompressed
 }
 
 // An effect is what a command changes.

@@ -47,7 +47,7 @@ func init() {
 	operations = slices.Concat(volumeOperations(), settingOperations(), snapshotOperations(), backupOperations(),
 		clusterOperations(), machineEvents(), identityEvents(), metadataEvents())
 	for _, op := range slices.Concat(protectionOperations(), vmOperations(), diskOperations(), upgradeOperations(), joinOperations(), trimOperations(), indexEvents(),
-		inPlaceOperations(), repositoryDamage(), backupReads(), standbyOperations(), accidents(), reusedNames()) {
+		inPlaceOperations(), repositoryDamage(), backupReads(), standbyOperations(), accidents(), reusedNames(), compressionOperations()) {
 		op.protection, operations = true, append(operations, op)
 	}
 	for _, op := range slices.Concat(runningEvents(), runningOperations()) {

@@ -20,7 +20,8 @@ type Report struct {
 	RanSeconds float64   `json:"ranSeconds"`
 	Verdict    string    `json:"verdict"` // passed; failed; void if the run was cut short or could not go on
 	Rounds     int       `json:"rounds"`
-	Steps      int       `json:"steps"` // commands and machine events
+	Steps      int       `json:"steps"`      // commands and machine events
+	SavedBytes uint64    `json:"savedBytes"` // by compressing the guests' blocks, over all rounds
 
 	Operations map[string]*Count `json:"operations"`
 	// Pairs counts how often an operation was tried on a volume after another had been done to it.
@@ -51,6 +52,7 @@ type Failure struct {
 
 func (r *Report) sum(c *coverage, cfg Config, cutShort bool) {
 	r.RanSeconds, r.Steps, r.Operations = time.Since(r.Began).Seconds(), c.steps, c.counts
+	r.SavedBytes = c.saved
 	pairs := slices.Concat(partOf(cfg.Part, volumePairs())...)
 	r.VolumePairs, r.MissingPairs = len(pairs), namesOf(c.missing(pairs))
 	if cfg.SickDisks {

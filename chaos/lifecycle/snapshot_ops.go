@@ -91,7 +91,7 @@ func planClone(r *round, a []string) *command {
 		return nil
 	}
 	flags, key := encryption(a[3])
-	s, replicas, tenant := origin.snapshots[a[1]], origin.replicas, origin.tenant
+	s, replicas, tenant, uncompressed := origin.snapshots[a[1]], origin.replicas, origin.tenant, origin.uncompressed
 	keys, iops := []string{key}, 0
 	if tenant != "" { // a tenant's clone inherits the limits
 		iops = origin.iops
@@ -102,7 +102,7 @@ func planClone(r *round, a []string) *command {
 	return &command{args: append([]string{"volume", "clone", origin.name + "@" + a[1], name}, flags...), volumes: []string{a[0], name}, promised: true, busy: true,
 		effect: func(m *model) {
 			v := m.add(name, s.image, replicas, keys...)
-			v.tenant, v.iops = tenant, iops
+			v.tenant, v.iops, v.uncompressed = tenant, iops, uncompressed
 		}}
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/lifecycle"
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -26,6 +27,9 @@ func TestLongLifecycle(t *testing.T) {
 		"--all-pairs="+strconv.FormatBool(allPairs), "--part", cmp.Or(part, "1/1"), "--jobs", "8", "--shrink", "0")
 	if t.Log(report.Summary()); status != testkit.ExitOK || report.Steps < steps {
 		t.Errorf("status %d\n%s", status, log)
+	}
+	if t.Logf("compression has saved %d bytes", report.SavedBytes); steps >= 10*lifecycle.RoundSteps && report.SavedBytes == 0 {
+		t.Error("no block of a guest was compressed")
 	}
 	if allPairs && len(report.MissingPairs) > 0 {
 		t.Errorf("pairs that did not meet: %q", report.MissingPairs)

@@ -47,7 +47,6 @@ var notInLifecycle = map[string][]string{
 	"they change who has access, not what is stored":                                              {"user", "login", "logout", "api token", "secure"},
 	"an image is an import and a snapshot, which are drawn":                                       {"image import", "image rm"},
 	"it binds only callers other than administrators, and rounds have none":                       {"volume retention"},
-	"it changes only the form in which blocks are stored":                                         {"store compression"},
 	"it deletes the copy of another cluster's data, and rounds have one cluster":                  {"standby rm"},
 	"they change who is told of problems, not what is stored":                                     {"notify"},
 	"they change only who may clone an image":                                                     {"image share", "image unshare"},
@@ -128,6 +127,15 @@ func TestLifecycleSeeds(t *testing.T) {
 				t.Errorf("status %d, %s\n%s", status, report.Summary(), log)
 			}
 		})
+	}
+}
+
+// The guests' blocks are compressed on one host, and then copied, merged, backed up and rescued.
+func TestLifecycleWithCompression(t *testing.T) {
+	t.Parallel()
+	status, report, log := lifecycleRun(t, "--script", "testdata/compression.script", "--shrink", "0", "--patience", "3m")
+	if t.Logf("compression has saved %d bytes", report.SavedBytes); status != testkit.ExitOK || report.SavedBytes == 0 {
+		t.Errorf("status %d\n%s", status, log)
 	}
 }
 
