@@ -1,9 +1,7 @@
 package chaos
 
 import (
-	"encoding/json"
 	"errors"
-	"os"
 	"path/filepath"
 	"testing"
 
@@ -12,8 +10,7 @@ import (
 
 func TestLifecycleReportMayBeReplaced(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "report")
-	b, err := json.MarshalIndent(lifecycle.Report{}, "", "  ")
-	if err := errors.Join(err, os.WriteFile(name+".json", b, 0o600), checkOutputs("", name)); err != nil {
+	if err := errors.Join(new(lifecycle.Report).Write(name), checkOutputs("", name)); err != nil {
 		t.Error(err)
 	}
 }
