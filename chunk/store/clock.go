@@ -33,6 +33,14 @@ func (s *Store) readClock() {
 	}
 }
 
+// clockNow is for work without the lock. It returns 0 without a Clock.
+func (s *Store) clockNow() time.Duration {
+	if s.cfg.Clock == nil {
+		return 0
+	}
+	return s.cfg.Clock.Now()
+}
+
 // wakeAt resumes waiting writes and background work at a time.
 func (s *Store) wakeAt(at time.Duration) {
 	if s.time.alarm != 0 && s.time.alarm <= at {

@@ -3,6 +3,7 @@ package store
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -26,6 +27,8 @@ const (
 	compressorPace = 32 << 10
 	// The compressor rests for lazyRest times its work beside guests, while a quarter of the store is free.
 	lazyRest = 15
+	// It then also rests after every sliceBlocks, because a guest's request may be waiting for its CPU.
+	sliceBlocks = 4
 	// In the last 1/closePart of the store, data grows only as the compressor makes room, but by at least 1/leastPart
 	// of what that examines. Otherwise a fast writer would find the store full before much was compressed.
 	closePart = 16
@@ -47,17 +50,18 @@ type compressor struct {
 	stalled bool   // there is no space for the next window
 
 	// These are the result of a window.
-	shrunk  []shrunk
-	out     []byte
+	blocks  []candidate
+	out     []byte // those that have shrunk, in order
 	skipped []ids.VolumeID
 	covered uint32
 }
 
-// shrunk is a block that the compressor has yet to append.
-type shrunk struct {
+// candidate is a block of a window. It gets a Size if it shrinks.
+type candidate struct {
 	wire.Entry
 	volume ids.VolumeID
 	loc    uint64
+	data   []byte
 }
 
 // Compress names the volumes whose blocks may be compressed (true) or must not be (false). Others are not known yet,
@@ -144,10 +148,15 @@ func (c *compressor) tick(out *outbox) {
 	c.step(out)
 }
 
+// paced reports whether the compressor has to spare guests.
+func (c *compressor) paced() bool {
+	return c.s.cfg.Clock != nil && (c.s.defrag.quiet == 0 || c.s.guestsCommit()) && !c.holdsWrites()
+}
+
 // step reads the next window if it may.
 func (c *compressor) step(out *outbox) {
 	s := c.s
-	paced := s.cfg.Clock != nil && (s.defrag.quiet == 0 || s.guestsCommit()) && !c.holdsWrites()
+	paced := c.paced()
 	if c.busy || c.budget <= 0 || s.written < c.staged || paced && !c.pacer.ready(s) {
 		return
 	}
@@ -174,15 +183,7 @@ func (c *compressor) step(out *outbox) {
 	c.victim.pins.Add(1)
 	s.reading++
 	out.ops = append(out.ops, readOp(s.disk, buf, offset(c.first()), false, func(err error) {
-		s.mu.Lock()
-		s.reading--
-		s.cond.Broadcast()
-		s.mu.Unlock()
-		if err != nil || s.cfg.Clock == nil {
-			c.windowRead(buf, volumes, err)
-			return
-		}
-		s.cfg.Clock.After(0, func() { c.windowRead(buf, volumes, nil) }) // guests' reads may be waiting for the disk's worker
+		c.windowRead(buf, volumes, err)
 	}))
 }
 
@@ -228,40 +229,33 @@ func (c *compressor) holdsWrites() bool {
 	return c.ceiling > 0 && !c.stalled && c.s.occupied() > c.ceiling
 }
 
-// windowRead compresses a window, and appends the result.
-func (c *compressor) windowRead(buf []byte, volumes map[ids.VolumeID]bool, readErr error) {
-	s, err := c.s, error(nil)
-	if c.shrunk, c.out, c.skipped = c.shrunk[:0], c.out[:0], c.skipped[:0]; readErr == nil {
+// windowRead lists the blocks of a window that are worth a try.
+func (c *compressor) windowRead(buf []byte, volumes map[ids.VolumeID]bool, err error) {
+	s := c.s
+	if c.blocks, c.out, c.skipped = c.blocks[:0], c.out[:0], c.skipped[:0]; err == nil {
 		c.covered, err = c.eachRecord(buf, func(r *logged) error {
-			c.try(r, volumes)
+			c.list(r, volumes)
 			return nil
 		})
 	}
 	var out outbox
 	s.mu.Lock()
-	c.busy = false
-	c.victim.pins.Add(-1)
-	switch {
-	case s.stopped() || err != nil:
-	case readErr != nil: // a scrub finds out why
+	s.reading--
+	if s.cond.Broadcast(); err == nil {
+		c.continueAt(0, 0, &out)
+	} else { // a scrub finds out why
 		if c.victim.retry.failed(s.stepped); c.victim.retry.pause > lastPause {
 			c.victim.untried = 0
 		}
+		c.endWindow()
 		c.victim, c.ceiling, c.budget = nil, 0, 0
-	default:
-		err = c.finishWindow()
 	}
-	if err != nil {
-		s.fail(err, &out)
-	}
-	c.pacer.copied(s)
 	s.proceed(&out)
 	s.unlock(&out)
 }
 
-// try compresses the blocks of a record that counted when the window was placed. A block with a wrong checksum is left
-// to compaction and scrubs, which confirm it.
-func (c *compressor) try(r *logged, volumes map[ids.VolumeID]bool) {
+// list adds the blocks of a record that counted when the window was placed.
+func (c *compressor) list(r *logged, volumes map[ids.VolumeID]bool) {
 	id := ids.VolumeID(r.volume)
 	if r.kind != kindData || r.flags != 0 {
 		return
@@ -273,16 +267,70 @@ func (c *compressor) try(r *logged, volumes map[ids.VolumeID]bool) {
 		return
 	}
 	for i := range r.count {
-		loc, start := r.loc+uint64(i), len(c.out)
-		if c.dead[loc-c.first()] || looksRandom(r.part(i, 1)) || !r.intact(i) {
+		if loc := r.loc + uint64(i); !c.dead[loc-c.first()] && !looksRandom(r.part(i, 1)) {
+			c.blocks = append(c.blocks, candidate{r.entry(i), id, loc, r.part(i, 1)})
+		}
+	}
+}
+
+// continueAt has the blocks from a position on compressed after a pause, or else ends the window. The disk's worker
+// does not compress them, because guests' reads may be waiting for it.
+func (c *compressor) continueAt(from int, pause time.Duration, out *outbox) {
+	s := c.s
+	if from == len(c.blocks) || s.stopped() {
+		if !s.stopped() {
+			if err := c.finishWindow(); err != nil {
+				s.fail(err, out)
+			}
+		}
+		c.endWindow()
+		return
+	}
+	to := len(c.blocks)
+	if c.paced() {
+		to = min(to, from+sliceBlocks)
+	}
+	if work := func() { c.shrink(from, to) }; s.cfg.Clock == nil {
+		out.calls = append(out.calls, work)
+	} else {
+		s.cfg.Clock.After(pause, work)
+	}
+}
+
+// shrink compresses some of the window's blocks. One with a wrong checksum is left to compaction and scrubs, which
+// confirm it.
+func (c *compressor) shrink(from, to int) {
+	s, began := c.s, c.s.clockNow()
+	for i := from; i < to; i++ {
+		b, start := &c.blocks[i], len(c.out)
+		if !b.Holds(b.volume, b.data) {
 			continue
 		}
-		if c.out = compress(c.out, r.part(i, 1)); len(c.out) > start {
-			e := r.entry(i)
-			e.Size = uint8((len(c.out) - start) / wire.CompressedUnit)
-			e.Stamp(id, c.out[start:])
-			c.shrunk = append(c.shrunk, shrunk{e, id, loc})
+		if c.out = compress(c.out, b.data); len(c.out) > start {
+			b.Size = uint8((len(c.out) - start) / wire.CompressedUnit)
+			b.Stamp(b.volume, c.out[start:])
 		}
+	}
+	var out outbox
+	s.mu.Lock()
+	s.readClock()
+	var pause time.Duration
+	if took := max(s.time.now-began, 0); to < len(c.blocks) && c.paced() {
+		pause = min(took*cmp.Or(c.pacer.factor, restFactor), maxRest)
+		c.pacer.began += took + pause // that has had its rest
+	}
+	c.continueAt(to, pause, &out)
+	s.proceed(&out)
+	s.unlock(&out)
+}
+
+// endWindow lets the next window begin. A sync for its copies would only delay guests that do not commit.
+func (c *compressor) endWindow() {
+	c.busy = false
+	if c.victim.pins.Add(-1); c.s.guestsCommit() {
+		c.pacer.copied(c.s)
+	} else {
+		c.pacer.end(c.s)
 	}
 }
 
@@ -296,9 +344,12 @@ func (c *compressor) finishWindow() error {
 			v.excluded = true
 		}
 	}
-	blocks, data := make([]compressedBlock, 0, len(c.shrunk)), c.out
-	for i := range c.shrunk {
-		e := &c.shrunk[i]
+	blocks, data := make([]compressedBlock, 0, len(c.blocks)), c.out
+	for i := range c.blocks {
+		e := &c.blocks[i]
+		if e.Size == 0 {
+			continue
+		}
 		ch := s.chunkOf(e.volume, e.Chunk, e.Layer)
 		if c.again = c.again || !c.volumes[e.volume]; c.volumes[e.volume] && ch != nil && s.isLive(ch, e.Block, e.loc, 0) {
 			blocks = append(blocks, compressedBlock{c: ch, block: e.Block, sum: e.Sum, version: e.Version, data: data[:e.Bytes()], from: e.loc})

@@ -32,7 +32,7 @@ func (s *Store) callerOf(sink wire.Sink) *caller {
 type outbox struct {
 	ops      []*disk.Op
 	reads    []*read
-	calls    []func() // work for the index
+	calls    []func() // work for the index and the compressor
 	callers  []*caller
 	replies  []*wire.Reply // replies[i] is for callers[i]
 	keepOpen bool          // the open batch may stay open (partial_batch.go)

@@ -24,7 +24,7 @@ type storePath struct {
 // checkPath starts a check, unless the last one still waits for the disk.
 func (h *Host) checkPath(s *hostStore) {
 	p := &s.atPath
-	if strings.HasPrefix(s.Path(), "/dev/") || !p.checking.CompareAndSwap(false, true) {
+	if strings.HasPrefix(s.Path(), "/dev/") && !strings.HasPrefix(s.Path(), "/dev/shm/") || !p.checking.CompareAndSwap(false, true) {
 		return
 	}
 	go func() {
