@@ -25,10 +25,11 @@ import (
 const (
 	// compressorPace limits the blocks that are read for each tick.
 	compressorPace = 32 << 10
-	// The compressor rests for lazyRest times its work beside guests, while a quarter of the store is free.
-	lazyRest = 15
-	// It then also rests after every sliceBlocks, because a guest's request may be waiting for its CPU.
-	sliceBlocks = 4
+	// The compressor rests for lazyRest times its CPU time beside guests, while a quarter of the store is free.
+	lazyRest = 31
+	// It rests after every few blocks, because a guest's request may be waiting for its CPU. A slice and its rest take as
+	// long as compressing cycleBlocks.
+	cycleBlocks = 128
 	// In the last 1/closePart of the store, data grows only as the compressor makes room, but by at least 1/leastPart
 	// of what that examines. Otherwise a fast writer would find the store full before much was compressed.
 	closePart = 16
@@ -45,9 +46,10 @@ type compressor struct {
 	again   bool                  // the victim keeps blocks that have to be tried
 	unsaved bool                  // a segment was tried since the last checkpoint
 	budget  int                   // blocks that may be read before the next tick
-	pacer   pacer
-	ceiling uint64 // occupied blocks above which writes wait for the next window; 0 if none does
-	stalled bool   // there is no space for the next window
+	pacer   pacer                 // of its disk operations
+	rest    time.Duration         // the factor for its CPU time
+	ceiling uint64                // occupied blocks above which writes wait for the next window; 0 if none does
+	stalled bool                  // there is no space for the next window
 
 	// These are the result of a window.
 	blocks  []candidate
@@ -150,7 +152,8 @@ func (c *compressor) tick(out *outbox) {
 
 // paced reports whether the compressor has to spare guests.
 func (c *compressor) paced() bool {
-	return c.s.cfg.Clock != nil && (c.s.defrag.quiet == 0 || c.s.guestsCommit()) && !c.holdsWrites()
+	s := c.s
+	return s.cfg.Clock != nil && (s.defrag.quiet < quietTicks || s.defrag.requests > quietRequests || s.guestsCommit()) && !c.holdsWrites()
 }
 
 // step reads the next window if it may.
@@ -171,10 +174,10 @@ func (c *compressor) step(out *outbox) {
 		return
 	}
 	most := uint32(windowBlocks)
+	if c.rest = restFactor; free*3 > s.occupied() {
+		c.rest = lazyRest
+	}
 	if paced {
-		if c.pacer.factor = restFactor; free*3 > s.occupied() {
-			c.pacer.factor = lazyRest
-		}
 		c.pacer.begin(s)
 		most = smallWindow
 	}
@@ -286,10 +289,11 @@ func (c *compressor) continueAt(from int, pause time.Duration, out *outbox) {
 		c.endWindow()
 		return
 	}
-	to := len(c.blocks)
+	slice := cycleBlocks // guests may wake up meanwhile
 	if c.paced() {
-		to = min(to, from+sliceBlocks)
+		slice /= 1 + int(c.rest)
 	}
+	to := min(len(c.blocks), from+slice)
 	if work := func() { c.shrink(from, to) }; s.cfg.Clock == nil {
 		out.calls = append(out.calls, work)
 	} else {
@@ -316,7 +320,7 @@ func (c *compressor) shrink(from, to int) {
 	s.readClock()
 	var pause time.Duration
 	if took := max(s.time.now-began, 0); to < len(c.blocks) && c.paced() {
-		pause = min(took*cmp.Or(c.pacer.factor, restFactor), maxRest)
+		pause = min(took*c.rest, maxRest)
 		c.pacer.began += took + pause // that has had its rest
 	}
 	c.continueAt(to, pause, &out)
