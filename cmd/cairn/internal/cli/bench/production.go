@@ -90,7 +90,10 @@ and qemu-img. The cases are:
   import-qcow2     the import of a qcow2 image, and qemu-img convert into a volume
   zero             the latency of a zeroing with FUA and of a write, with 20 ms of network delay
   preallocate      one zeroing that allocates its range, and writes of as much data
-  start            cairn version, and qemu-img --version`,
+  start            cairn version, and qemu-img --version
+
+compressor-writes and compressor-commits measure 4k writes at depth 32 and commits while all hosts
+compress, and while none does. With -p99 appended, they give the latency instead of the rate.`,
 		Example: "  cairn bench cases\n  cairn bench cases ./cairn-before --only neighbour,kill",
 		RunE: runBenchmark(&out, &cfg, func(ctx context.Context, programs []string) error {
 			return inCell(ctx, func() error { return bench.RunCases(ctx, cfg, only, programs) })
