@@ -43,6 +43,8 @@ bench: deps optimized # as root: the figures of docs/explanation/performance.md;
 	$(CAIRN) bench index --size 1G
 	$(CAIRN) bench vhost --each 700ms --size 256M
 	$(CAIRN) bench store fill --size 1G --overwrites 1
+	$(CAIRN) bench store compression --size 2G --each 1s
+	$(CAIRN) bench cases --only compressor-writes,compressor-writes-p99,compressor-commits,compressor-commits-p99 --each 2s
 	$(CAIRN) bench outage stop power-one-off two-hosts light-latency --rounds 3
 	$(CAIRN) bench restart --rounds 5
 	TMPDIR=/dev/shm $(CAIRN) bench vm lost migration --rounds 5
