@@ -340,8 +340,13 @@ func (s *Scheduler) Place(j *Job) (d Decision, conflicts int, err error) {
 	return Decision{Host: -1}, conflicts, ErrConflict
 }
 
-// None returns an error that summarises why no host fits. It examines every host.
+// None returns the error for a job that no host fits.
 func (s *Scheduler) None(j *Job) error {
+	return status.Errorf(status.NoSpace, "no host fits VM %s (%s); add hosts, stop a VM or request fewer resources", j.Name, s.Refusals(j))
+}
+
+// Refusals summarises why no host fits a job. It examines every host.
+func (s *Scheduler) Refusals(j *Job) string {
 	count := map[string]int{}
 	for _, h := range s.Fleet.hosts {
 		why := h.refuseWith(j, func(k Kind, _ uint64) string { return "too little " + kindNames[k] })
@@ -355,7 +360,7 @@ func (s *Scheduler) None(j *Job) error {
 		whys = append(whys, fmt.Sprintf("%s: %s", plural(n, "host"), w))
 	}
 	sort.Strings(whys)
-	return status.Errorf(status.NoSpace, "no host fits VM %s (%s); add hosts, stop a VM or request fewer resources", j.Name, list(whys))
+	return list(whys)
 }
 
 // Reason returns one sentence with the figures behind a decision.

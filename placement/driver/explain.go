@@ -28,6 +28,9 @@ func (placer) Answer(p *leader.Picture, q *pb.PlaceQuestion) (*pb.PlaceAnswer, e
 	if q.Evacuate != "" {
 		return s.evacuation(q.Evacuate, q.RestartVms)
 	}
+	if q.Failover {
+		return s.failover(q.FailoverOf)
+	}
 	if q.Rebalance {
 		return s.rebalance(q), nil
 	}

@@ -62,14 +62,19 @@ func (s *scene) asNew(vm *pb.VM) *placement.Job {
 			panic("driver: a VM of the scene cannot be taken out: " + err.Error())
 		}
 	}
+	j := s.request(vm)
+	s.gains(j)
+	return j
+}
+
+// request returns what a VM would ask for at its next start, without gains.
+func (s *scene) request(vm *pb.VM) *placement.Job {
 	fresh := proto.CloneOf(vm)
 	fresh.Host, fresh.MachineCpus, fresh.MachineMemoryBytes, fresh.OverheadBytes = "", 0, 0, 0
 	if fresh.Desired == "stopped" {
 		fresh.Queue = nil // a new start tries every host again
 	}
-	j := s.job(fresh)
-	s.gains(j)
-	return j
+	return s.job(fresh)
 }
 
 // decide runs the scheduler. It returns status.Unavailable if only a host that is down would fit,

@@ -919,6 +919,8 @@ type PlaceQuestion struct {
 	HeatOf        uint64                 `protobuf:"varint,321,opt,name=heat_of,json=heatOf,proto3" json:"heat_of,omitempty"`              // heat: only for this volume
 	Evacuate      string                 `protobuf:"bytes,1100,opt,name=evacuate,proto3" json:"evacuate,omitempty"`                        // what becomes of the VMs of this host if it is evacuated
 	RestartVms    bool                   `protobuf:"varint,1101,opt,name=restart_vms,json=restartVms,proto3" json:"restart_vms,omitempty"` // evacuate: as in MaintainHost
+	Failover      bool                   `protobuf:"varint,5100,opt,name=failover,proto3" json:"failover,omitempty"`                       // which VMs would find no host if theirs failed; a leader of 1.2.0 answers NotFound
+	FailoverOf    string                 `protobuf:"bytes,5101,opt,name=failover_of,json=failoverOf,proto3" json:"failover_of,omitempty"`  // failover: only for this host
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1028,6 +1030,20 @@ func (x *PlaceQuestion) GetRestartVms() bool {
 		return x.RestartVms
 	}
 	return false
+}
+
+func (x *PlaceQuestion) GetFailover() bool {
+	if x != nil {
+		return x.Failover
+	}
+	return false
+}
+
+func (x *PlaceQuestion) GetFailoverOf() string {
+	if x != nil {
+		return x.FailoverOf
+	}
+	return ""
 }
 
 // ChunkWish is a replica that the scheduler wants moved to another store.
@@ -1274,6 +1290,7 @@ type PlaceAnswer struct {
 	HeatSaid       bool                   `protobuf:"varint,321,opt,name=heat_said,json=heatSaid,proto3" json:"heat_said,omitempty"` // false if an older leader does not support the query
 	Departures     []*Departure           `protobuf:"bytes,1100,rep,name=departures,proto3" json:"departures,omitempty"`
 	DeparturesSaid bool                   `protobuf:"varint,1101,opt,name=departures_said,json=departuresSaid,proto3" json:"departures_said,omitempty"` // as heat_said
+	Stranded       []*StrandedVM          `protobuf:"bytes,5100,rep,name=stranded,proto3" json:"stranded,omitempty"`                                    // grouped by host
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1385,6 +1402,82 @@ func (x *PlaceAnswer) GetDeparturesSaid() bool {
 	return false
 }
 
+func (x *PlaceAnswer) GetStranded() []*StrandedVM {
+	if x != nil {
+		return x.Stranded
+	}
+	return nil
+}
+
+// StrandedVM is a VM that would find no host if its own failed.
+type StrandedVM struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	LacksRoom     bool                   `protobuf:"varint,4,opt,name=lacks_room,json=lacksRoom,proto3" json:"lacks_room,omitempty"` // another host would take it if enough were free there
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StrandedVM) Reset() {
+	*x = StrandedVM{}
+	mi := &file_proto_pb_place_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StrandedVM) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StrandedVM) ProtoMessage() {}
+
+func (x *StrandedVM) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_place_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StrandedVM.ProtoReflect.Descriptor instead.
+func (*StrandedVM) Descriptor() ([]byte, []int) {
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *StrandedVM) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *StrandedVM) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *StrandedVM) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *StrandedVM) GetLacksRoom() bool {
+	if x != nil {
+		return x.LacksRoom
+	}
+	return false
+}
+
 // PlaceScore is a host's score: the sum of weight × value over its terms.
 type PlaceScore struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1399,7 +1492,7 @@ type PlaceScore struct {
 
 func (x *PlaceScore) Reset() {
 	*x = PlaceScore{}
-	mi := &file_proto_pb_place_proto_msgTypes[14]
+	mi := &file_proto_pb_place_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1411,7 +1504,7 @@ func (x *PlaceScore) String() string {
 func (*PlaceScore) ProtoMessage() {}
 
 func (x *PlaceScore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[14]
+	mi := &file_proto_pb_place_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1424,7 +1517,7 @@ func (x *PlaceScore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceScore.ProtoReflect.Descriptor instead.
 func (*PlaceScore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PlaceScore) GetHost() string {
@@ -1473,7 +1566,7 @@ type PlaceTerm struct {
 
 func (x *PlaceTerm) Reset() {
 	*x = PlaceTerm{}
-	mi := &file_proto_pb_place_proto_msgTypes[15]
+	mi := &file_proto_pb_place_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1578,7 @@ func (x *PlaceTerm) String() string {
 func (*PlaceTerm) ProtoMessage() {}
 
 func (x *PlaceTerm) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[15]
+	mi := &file_proto_pb_place_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1591,7 @@ func (x *PlaceTerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceTerm.ProtoReflect.Descriptor instead.
 func (*PlaceTerm) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PlaceTerm) GetName() string {
@@ -1537,7 +1630,7 @@ type PlaceStep struct {
 
 func (x *PlaceStep) Reset() {
 	*x = PlaceStep{}
-	mi := &file_proto_pb_place_proto_msgTypes[16]
+	mi := &file_proto_pb_place_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1549,7 +1642,7 @@ func (x *PlaceStep) String() string {
 func (*PlaceStep) ProtoMessage() {}
 
 func (x *PlaceStep) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[16]
+	mi := &file_proto_pb_place_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1562,7 +1655,7 @@ func (x *PlaceStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceStep.ProtoReflect.Descriptor instead.
 func (*PlaceStep) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{16}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PlaceStep) GetStep() string {
@@ -1617,7 +1710,7 @@ type StopOrder struct {
 
 func (x *StopOrder) Reset() {
 	*x = StopOrder{}
-	mi := &file_proto_pb_place_proto_msgTypes[17]
+	mi := &file_proto_pb_place_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1722,7 @@ func (x *StopOrder) String() string {
 func (*StopOrder) ProtoMessage() {}
 
 func (x *StopOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[17]
+	mi := &file_proto_pb_place_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +1735,7 @@ func (x *StopOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopOrder.ProtoReflect.Descriptor instead.
 func (*StopOrder) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{17}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StopOrder) GetTimeoutMs() int64 {
@@ -1664,7 +1757,7 @@ type OriginHeat struct {
 
 func (x *OriginHeat) Reset() {
 	*x = OriginHeat{}
-	mi := &file_proto_pb_place_proto_msgTypes[18]
+	mi := &file_proto_pb_place_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1769,7 @@ func (x *OriginHeat) String() string {
 func (*OriginHeat) ProtoMessage() {}
 
 func (x *OriginHeat) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[18]
+	mi := &file_proto_pb_place_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1782,7 @@ func (x *OriginHeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginHeat.ProtoReflect.Descriptor instead.
 func (*OriginHeat) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{18}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *OriginHeat) GetVolumeId() uint64 {
@@ -1810,7 +1903,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\x06chunks\x18\x02 \x03(\v2\x13.cairn.v1.ChunkHeatR\x06chunks\x12\x12\n" +
 	"\x04used\x18\x03 \x01(\fR\x04used\x12\x12\n" +
 	"\x04said\x18\x04 \x01(\bR\x04said\x12/\n" +
-	"\aorigins\x18\xc4\x13 \x03(\v2\x14.cairn.v1.OriginHeatR\aorigins\"\xb5\x02\n" +
+	"\aorigins\x18\xc4\x13 \x03(\v2\x14.cairn.v1.OriginHeatR\aorigins\"\xf4\x02\n" +
 	"\rPlaceQuestion\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1c\n" +
 	"\trebalance\x18\x02 \x01(\bR\trebalance\x12\x1b\n" +
@@ -1823,7 +1916,10 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\aheat_of\x18\xc1\x02 \x01(\x04R\x06heatOf\x12\x1b\n" +
 	"\bevacuate\x18\xcc\b \x01(\tR\bevacuate\x12 \n" +
 	"\vrestart_vms\x18\xcd\b \x01(\bR\n" +
-	"restartVms\"\x83\x02\n" +
+	"restartVms\x12\x1b\n" +
+	"\bfailover\x18\xec' \x01(\bR\bfailover\x12 \n" +
+	"\vfailover_of\x18\xed' \x01(\tR\n" +
+	"failoverOf\"\x83\x02\n" +
 	"\tChunkWish\x12=\n" +
 	"\x05index\x18\x01 \x01(\rB'\x9a\xf1\x1b#position of the chunk in its volumeR\x05index\x123\n" +
 	"\x04from\x18\x02 \x01(\fB\x1f\x9a\xf1\x1b\x1bID of the store that has itR\x04from\x125\n" +
@@ -1844,7 +1940,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"move_bytes\x18\x06 \x01(\x01BM\x9a\xf1\x1bInetwork traffic in the next hour with the move, including the move itselfR\tmoveBytes\x12>\n" +
 	"\x04step\x18\a \x01(\tB*\x9a\xf1\x1b&move VM, move data, even, cool or warmR\x04step\x12.\n" +
 	"\x06volume\x18\b \x01(\tB\x16\x9a\xf1\x1b\x12name of the volumeR\x06volume\x12@\n" +
-	"\x05chunk\x18\t \x01(\v2\x13.cairn.v1.ChunkWishB\x15\x9a\xf1\x1b\x11the chunk to moveR\x05chunk:\x1d\x92\xf1\x1b\x19a move of a VM or a chunk\"\xab\x03\n" +
+	"\x05chunk\x18\t \x01(\v2\x13.cairn.v1.ChunkWishB\x15\x9a\xf1\x1b\x11the chunk to moveR\x05chunk:\x1d\x92\xf1\x1b\x19a move of a VM or a chunk\"\xde\x03\n" +
 	"\vPlaceAnswer\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12)\n" +
 	"\x05moves\x18\x02 \x03(\v2\x13.cairn.v1.PlaceMoveR\x05moves\x12/\n" +
@@ -1858,7 +1954,15 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\n" +
 	"departures\x18\xcc\b \x03(\v2\x13.cairn.v1.DepartureR\n" +
 	"departures\x12(\n" +
-	"\x0fdepartures_said\x18\xcd\b \x01(\bR\x0edeparturesSaid\"\x94\x01\n" +
+	"\x0fdepartures_said\x18\xcd\b \x01(\bR\x0edeparturesSaid\x121\n" +
+	"\bstranded\x18\xec' \x03(\v2\x14.cairn.v1.StrandedVMR\bstranded\"g\n" +
+	"\n" +
+	"StrandedVM\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x1d\n" +
+	"\n" +
+	"lacks_room\x18\x04 \x01(\bR\tlacksRoom\"\x94\x01\n" +
 	"\n" +
 	"PlaceScore\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
@@ -1901,7 +2005,7 @@ func file_proto_pb_place_proto_rawDescGZIP() []byte {
 	return file_proto_pb_place_proto_rawDescData
 }
 
-var file_proto_pb_place_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_proto_pb_place_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_proto_pb_place_proto_goTypes = []any{
 	(*HostPromise)(nil),   // 0: cairn.v1.HostPromise
 	(*VMNeeds)(nil),       // 1: cairn.v1.VMNeeds
@@ -1917,41 +2021,43 @@ var file_proto_pb_place_proto_goTypes = []any{
 	(*VolumeWishes)(nil),  // 11: cairn.v1.VolumeWishes
 	(*PlaceMove)(nil),     // 12: cairn.v1.PlaceMove
 	(*PlaceAnswer)(nil),   // 13: cairn.v1.PlaceAnswer
-	(*PlaceScore)(nil),    // 14: cairn.v1.PlaceScore
-	(*PlaceTerm)(nil),     // 15: cairn.v1.PlaceTerm
-	(*PlaceStep)(nil),     // 16: cairn.v1.PlaceStep
-	(*StopOrder)(nil),     // 17: cairn.v1.StopOrder
-	(*OriginHeat)(nil),    // 18: cairn.v1.OriginHeat
-	nil,                   // 19: cairn.v1.VMNeeds.LabelsEntry
-	nil,                   // 20: cairn.v1.Placement.WeightsEntry
-	(*VMHardware)(nil),    // 21: cairn.v1.VMHardware
-	(*Departure)(nil),     // 22: cairn.v1.Departure
+	(*StrandedVM)(nil),    // 14: cairn.v1.StrandedVM
+	(*PlaceScore)(nil),    // 15: cairn.v1.PlaceScore
+	(*PlaceTerm)(nil),     // 16: cairn.v1.PlaceTerm
+	(*PlaceStep)(nil),     // 17: cairn.v1.PlaceStep
+	(*StopOrder)(nil),     // 18: cairn.v1.StopOrder
+	(*OriginHeat)(nil),    // 19: cairn.v1.OriginHeat
+	nil,                   // 20: cairn.v1.VMNeeds.LabelsEntry
+	nil,                   // 21: cairn.v1.Placement.WeightsEntry
+	(*VMHardware)(nil),    // 22: cairn.v1.VMHardware
+	(*Departure)(nil),     // 23: cairn.v1.Departure
 }
 var file_proto_pb_place_proto_depIdxs = []int32{
-	19, // 0: cairn.v1.VMNeeds.labels:type_name -> cairn.v1.VMNeeds.LabelsEntry
+	20, // 0: cairn.v1.VMNeeds.labels:type_name -> cairn.v1.VMNeeds.LabelsEntry
 	3,  // 1: cairn.v1.VMQueue.failed_starts:type_name -> cairn.v1.StartFailure
 	2,  // 2: cairn.v1.BindVM.queue:type_name -> cairn.v1.VMQueue
-	21, // 3: cairn.v1.BindVM.observed:type_name -> cairn.v1.VMHardware
-	17, // 4: cairn.v1.BindVM.stop:type_name -> cairn.v1.StopOrder
-	20, // 5: cairn.v1.Placement.weights:type_name -> cairn.v1.Placement.WeightsEntry
+	22, // 3: cairn.v1.BindVM.observed:type_name -> cairn.v1.VMHardware
+	18, // 4: cairn.v1.BindVM.stop:type_name -> cairn.v1.StopOrder
+	21, // 5: cairn.v1.Placement.weights:type_name -> cairn.v1.Placement.WeightsEntry
 	5,  // 6: cairn.v1.SetPlacement.placement:type_name -> cairn.v1.Placement
 	7,  // 7: cairn.v1.VolumeHeat.chunks:type_name -> cairn.v1.ChunkHeat
-	18, // 8: cairn.v1.VolumeHeat.origins:type_name -> cairn.v1.OriginHeat
+	19, // 8: cairn.v1.VolumeHeat.origins:type_name -> cairn.v1.OriginHeat
 	10, // 9: cairn.v1.VolumeWishes.wishes:type_name -> cairn.v1.ChunkWish
 	10, // 10: cairn.v1.PlaceMove.chunk:type_name -> cairn.v1.ChunkWish
 	12, // 11: cairn.v1.PlaceAnswer.moves:type_name -> cairn.v1.PlaceMove
 	5,  // 12: cairn.v1.PlaceAnswer.settings:type_name -> cairn.v1.Placement
-	14, // 13: cairn.v1.PlaceAnswer.scores:type_name -> cairn.v1.PlaceScore
-	16, // 14: cairn.v1.PlaceAnswer.steps:type_name -> cairn.v1.PlaceStep
+	15, // 13: cairn.v1.PlaceAnswer.scores:type_name -> cairn.v1.PlaceScore
+	17, // 14: cairn.v1.PlaceAnswer.steps:type_name -> cairn.v1.PlaceStep
 	8,  // 15: cairn.v1.PlaceAnswer.heat:type_name -> cairn.v1.VolumeHeat
-	22, // 16: cairn.v1.PlaceAnswer.departures:type_name -> cairn.v1.Departure
-	15, // 17: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
-	7,  // 18: cairn.v1.OriginHeat.chunks:type_name -> cairn.v1.ChunkHeat
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	23, // 16: cairn.v1.PlaceAnswer.departures:type_name -> cairn.v1.Departure
+	14, // 17: cairn.v1.PlaceAnswer.stranded:type_name -> cairn.v1.StrandedVM
+	16, // 18: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
+	7,  // 19: cairn.v1.OriginHeat.chunks:type_name -> cairn.v1.ChunkHeat
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_place_proto_init() }
@@ -1969,7 +2075,7 @@ func file_proto_pb_place_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_place_proto_rawDesc), len(file_proto_pb_place_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

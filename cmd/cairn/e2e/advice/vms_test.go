@@ -99,3 +99,21 @@ func TestLongHostCannotIsolateVMs(t *testing.T) {
 	createVM(c, "m")
 	c.OK("vm", "start", "m")
 }
+
+func TestLongNoRoomForFailover(t *testing.T) {
+	long(t)
+	c := start(t, 1, 2, `memory = "180M"`)
+	for i, name := range []string{"first", "second"} {
+		createVM(c, name)
+		c.OK("vm", "start", name, "--host", fmt.Sprint("host-", i+1))
+	}
+	args := c.AwaitFinding("no-room-for-failover", "stop or shrink a VM").Command("host show")
+	if out := c.OK(append(args, "-o", "json")...); !strings.Contains(out, `"strandedVm": "first"`) || !strings.Contains(out, "too little memory") {
+		t.Errorf("the VM or its reason is missing:\n%s", out)
+	}
+	if out := c.OK("host", "show", "host-1", "-o", "json"); !strings.Contains(out, `"assignedCpus": 1,`) {
+		t.Errorf("the VM is not counted:\n%s", out)
+	}
+	c.OK("vm", "stop", "second", "--force")
+	c.AwaitRecovery()
+}

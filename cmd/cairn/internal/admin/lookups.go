@@ -56,6 +56,12 @@ func (s *Session) HostViews(ctx context.Context) ([]health.Host, error) {
 	return out, nil
 }
 
+// AllVMs returns the VMs that the caller may see, by name.
+func (s *Session) AllVMs(ctx context.Context) ([]*pb.VM, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
+	return rep.GetVms(), err
+}
+
 // ViewHost describes a host. A tenant's client gets its control address only in order to call it.
 func (s *Session) ViewHost(h *pb.HostState) health.Host {
 	w := health.ViewHost(h)

@@ -156,8 +156,7 @@ func (a *Activity) addLoads(replies map[string]*pb.HostStatusReply, vms []*pb.VM
 func (s ClusterService) reportedVMs(ctx context.Context, heard *hostReports) ([]*pb.VM, error) {
 	for _, rep := range heard.Replies {
 		if heard.vms == nil && len(rep.GetMachines()) > 0 {
-			all, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
-			return all.GetVms(), err
+			return s.AllVMs(ctx)
 		}
 	}
 	return heard.vms, nil

@@ -17,12 +17,12 @@ import (
 // of its VMs are not moved here: they follow the VMs, which restart elsewhere once the host has
 // been down long enough.
 func (s HostService) Ban(ctx context.Context, host string) error {
-	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
+	vms, err := s.AllVMs(ctx)
 	if err != nil {
 		return err
 	}
 	var disks []string
-	for _, vm := range rep.Vms {
+	for _, vm := range vms {
 		if vm.Host == host && vm.Desired != "stopped" {
 			disks = append(append(disks, vm.Volume), vm.Disks...)
 		}

@@ -11,7 +11,9 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/risk"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // forecast calls take for each volume, with its risk once suppose has changed the stores. It returns the
@@ -56,7 +58,7 @@ func (s HostService) IfLost(ctx context.Context, name string) ([]health.Without,
 	if _, err := s.Meta.Host(ctx, name); err != nil {
 		return nil, err
 	}
-	hosts, err := s.List(ctx)
+	hosts, err := s.HostViews(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -70,13 +72,47 @@ func (s HostService) IfLost(ctx context.Context, name string) ([]health.Without,
 	} else if doubt := w.QuorumDoubt(name, nil); doubt != "" {
 		s.Say("warning: %s", doubt)
 	}
+	stranded, err := s.announceStranded(ctx, name)
+	if err != nil {
+		return nil, err
+	}
 	_, err = s.forecast(ctx, func(x *risk.Store) { x.Stopping = x.Host.Name == name }, nil, func(v *pb.Volume, r risk.Risk) {
 		if row, affected := health.WithoutHost(name, v, r, noQuorum); affected {
+			row.StrandedVM, row.StrandedReason = stranded[v.Name].GetVm(), stranded[v.Name].GetReason()
 			out = append(out, row)
 		}
 	})
 	slices.SortStableFunc(out, func(a, b health.Without) int { return cmp.Compare(a.Left, b.Left) })
 	return out, err
+}
+
+// stranded returns the VMs that would find no place if a host failed, or any one host if that is "".
+func (s HostService) stranded(ctx context.Context, host string) ([]*pb.StrandedVM, error) {
+	ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Failover: true, FailoverOf: host})
+	if kind := status.Of(err); kind == status.NotFound || kind == status.Permission { // a leader of 1.2.0, or a tenant
+		return nil, nil
+	}
+	return ans.GetStranded(), err
+}
+
+// announceStranded warns of each VM that would find no place without a host, and returns them by their volumes.
+func (s HostService) announceStranded(ctx context.Context, host string) (map[string]*pb.StrandedVM, error) {
+	all, err := s.stranded(ctx, host)
+	if len(all) == 0 {
+		return nil, err
+	}
+	byName, byVolume := map[string]*pb.StrandedVM{}, map[string]*pb.StrandedVM{}
+	for _, x := range all {
+		s.Say("warning: VM %s could not fail over, because no host fits it (%s)", x.Vm, x.Reason)
+		byName[x.Vm] = x
+	}
+	vms, err := s.AllVMs(ctx)
+	for _, vm := range vms {
+		for _, disk := range state.VolumesOf(vm) {
+			byVolume[disk] = cmp.Or(byName[vm.Name], byVolume[disk])
+		}
+	}
+	return byVolume, err
 }
 
 // clearance is the result of the check before a maintenance.

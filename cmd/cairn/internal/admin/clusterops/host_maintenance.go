@@ -156,14 +156,14 @@ func (s HostService) Drain(ctx context.Context, how Evacuation) error {
 
 // reportMaintenance reports which VMs and volumes a host's downtime will affect.
 func (s HostService) reportMaintenance(ctx context.Context, d *HostDetail, keep bool) error {
-	vms, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
+	vms, err := s.AllVMs(ctx)
 	if err != nil {
 		return err
 	}
 	if len(d.VMs) > 0 && keep {
 		s.Say("these VMs will be down during the maintenance: %s", units.Some(d.VMs))
 	}
-	if held := manuallyAttached(d, vms.Vms); len(held) > 0 {
+	if held := manuallyAttached(d, vms); len(held) > 0 {
 		s.Say("attached manually on this host, and unavailable while it is down: %s; move one with `cairn volume "+
 			"attach %s --host … --hand-over`", units.Some(held), held[0])
 	}

@@ -23,7 +23,7 @@ type hostReports struct {
 
 // collectReports is a poll of the hosts plus the VM definitions and the network's problems.
 func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState, ask *pb.HostStatusRequest) (*hostReports, error) {
-	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
+	vms, err := s.AllVMs(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -34,7 +34,7 @@ func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState, 
 	if wg.Wait(); err != nil {
 		return nil, err
 	}
-	x.vms, x.network, x.mtus, x.losses = rep.Vms, network.failures, network.mtus, network.losses
+	x.vms, x.network, x.mtus, x.losses = vms, network.failures, network.mtus, network.losses
 	return x, nil
 }
 

@@ -63,11 +63,16 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 	if err != nil {
 		return nil, err
 	}
-	vms, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
+	vms, err := s.AllVMs(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, vm := range vms.Vms {
+	if !s.Meta.ForTenant() {
+		one := []health.Host{d.Host}
+		health.Assign(one, vms)
+		d.Host = one[0]
+	}
+	for _, vm := range vms {
 		if vm.Host == name {
 			d.VMs = append(d.VMs, vm.Name)
 		}

@@ -52,8 +52,16 @@ func (s MetaNodeService) List(ctx context.Context) []health.MetaNode {
 	return out
 }
 
-// List returns the hosts as the metadata service knows them.
-func (s HostService) List(ctx context.Context) ([]health.Host, error) { return s.HostViews(ctx) }
+// List returns the hosts as the metadata service knows them, with what their VMs take.
+func (s HostService) List(ctx context.Context) ([]health.Host, error) {
+	hosts, err := s.HostViews(ctx)
+	if err != nil || s.Meta.ForTenant() { // a tenant sees only its own VMs
+		return hosts, err
+	}
+	vms, err := s.AllVMs(ctx)
+	health.Assign(hosts, vms)
+	return hosts, err
+}
 
 // rebalancingOff reports whether that is known to be so. It only refines some advice, so it cannot fail.
 func (s ClusterService) rebalancingOff(ctx context.Context) bool {
@@ -86,6 +94,17 @@ func (s ClusterService) addComparePeriod(ctx context.Context, w *health.Cluster,
 	ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Settings: true})
 	if err == nil {
 		w.ComparePeriod = time.Duration(ViewPolicy(ans.GetSettings()).ComparePeriodMs) * time.Millisecond
+	}
+	return err
+}
+
+// addVMs adds the VMs, with what they take and what is wrong with them.
+func (s ClusterService) addVMs(ctx context.Context, w *health.Cluster, vms []*pb.VM, hosts []*pb.HostState, said map[string]*pb.HostStatusReply) (err error) {
+	w.VMs, w.DownVMs, w.Unguarded = vms, health.DownVMs(vms, said), health.Unguarded(vms, hosts)
+	w.Uncounted = health.VMAccounting(vms, said, w.Tenants)
+	health.Assign(w.Hosts, vms)
+	if len(hosts) > 1 && len(vms) > 0 {
+		w.Stranded, err = Hosts(s.Session).stranded(ctx, "")
 	}
 	return err
 }
@@ -135,8 +154,9 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	}
 	said := heard.mergeInto(w.Hosts)
 	w.RebalancingOff = w.Crowded() && s.rebalancingOff(ctx)
-	w.VMs, w.DownVMs, w.Unguarded = heard.vms, health.DownVMs(heard.vms, said), health.Unguarded(heard.vms, hosts)
-	w.Uncounted = health.VMAccounting(heard.vms, said, w.Tenants)
+	if err := s.addVMs(ctx, w, heard.vms, hosts, said); err != nil {
+		return nil, err
+	}
 	w.Meta = <-nodes
 	if !slices.ContainsFunc(w.Meta, func(m health.MetaNode) bool { return m.Leader }) {
 		w.Meta = MetaNodes(s.Session).List(ctx) // the first list predates the leader that has since replied

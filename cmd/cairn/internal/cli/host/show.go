@@ -24,18 +24,19 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 	return out.On(&cobra.Command{
 		Example: "  cairn host ls\n  cairn host ls -o json",
 		Use:     "ls", Short: "List hosts", Args: cobra.NoArgs,
+		Long: "List the hosts. CPUS and MEMORY are what a host offers to VMs, and ASSIGNED is the memory that they take.",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			hs, err := clusterops.Hosts(s).List(ctx)
 			if err != nil {
 				return err
 			}
-			l := out.List("HOST", "STATE", "STORES", "CPUS", "MEMORY", "DATA", "CONTROL")
+			l := out.List("HOST", "STATE", "STORES", "CPUS", "MEMORY", "DATA", "CONTROL", "ASSIGNED")
 			for _, h := range hs {
 				if s.Meta.ForTenant() { // the rest is hidden from them
-					l.Add(h, h.Name, health.Seen(h), "-", "-", "-", "-", "-")
+					l.Add(h, h.Name, health.Seen(h), "-", "-", "-", "-", "-", "-")
 					continue
 				}
-				l.Add(h, h.Name, health.Seen(h), fmt.Sprint(len(h.Stores)), fmt.Sprint(h.CPUs), ids.FormatSize(h.Memory), h.Data, h.Control)
+				l.Add(h, h.Name, health.Seen(h), fmt.Sprint(len(h.Stores)), fmt.Sprint(h.CPUs), ids.FormatSize(h.Memory), h.Data, h.Control, ids.FormatSize(h.AssignedMemory))
 			}
 			return l.End(nil)
 		}),
@@ -45,7 +46,8 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 // machineRows describes the machine of a host.
 func machineRows(d *clusterops.HostDetail) [][]string {
 	rows := [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}, {"labels", units.Dash(health.FormatTags(d.Labels))},
-		{"addresses", fmt.Sprintf("data %s, control %s", d.Data, d.Control)}, {"VM capacity", fmt.Sprintf("%d CPUs, %s", d.CPUs, ids.FormatSize(d.Memory))}}
+		{"addresses", fmt.Sprintf("data %s, control %s", d.Data, d.Control)}, {"VM capacity", fmt.Sprintf("%d CPUs, %s", d.CPUs, ids.FormatSize(d.Memory))},
+		{"assigned to VMs", fmt.Sprintf("%s, %s", units.Count(int(d.AssignedCPUs), "vCPU"), ids.FormatSize(d.AssignedMemory))}}
 	rows = append(rows, d.Platform.Rows()...)
 	for _, st := range d.Stores {
 		rows = append(rows, []string{"store " + st.ID[:8], fmt.Sprintf("%s: %s used of %s; %s", st.State, st.UsageText(st.Used), ids.FormatSize(st.Capacity), st.Label())})
@@ -90,7 +92,7 @@ func hostShowCommand(c *command.Cluster) *cobra.Command {
 			return out.Show(d, nil, hostRows(d, s.Meta.ForTenant()))
 		}),
 	})
-	cmd.Flags().BoolVar(&lost, "if-lost", false, "show how many replicas each volume would have left, and what would stop, if this host failed now")
+	cmd.Flags().BoolVar(&lost, "if-lost", false, "show how many replicas each volume would have left, what would stop, and which VMs could not fail over, if this host failed now")
 	return cmd
 }
 

@@ -250,6 +250,8 @@ type Cluster struct {
 	DownVMs   []DownVM  `json:"-"`
 	Uncounted []Finding `json:"-"` // from VMAccounting
 
+	Stranded []*pb.StrandedVM `json:"-"`
+
 	Repositories, Networks int `json:"-"` // how many there are
 
 	Tasks       []*pb.Task `json:"-"` // oldest first
@@ -332,6 +334,9 @@ type Host struct {
 	Silent     bool              `json:"silent" doc:"whether it sends heartbeats but does not respond to the answering node"`
 	ClockMs    int64             `json:"clockMs" doc:"how far its clock is ahead of the answering node's"` // how far its clock is ahead of this machine's; 0 if it does not respond
 	Program    string            `json:"program" doc:"the commit that it was built from; empty if that is unknown"`
+
+	AssignedCPUs   uint64 `json:"assignedCpus,omitempty" doc:"vCPUs of its running and paused VMs"`
+	AssignedMemory uint64 `json:"assignedMemoryBytes,omitempty" doc:"memory of those VMs, with QEMU's overhead"`
 
 	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 

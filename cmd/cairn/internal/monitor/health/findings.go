@@ -112,7 +112,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 		out = append(out, about("hosts/"+h.Name, hostHealth(w, h, now)...)...)
 	}
 	out = append(out, about("stores", slices.Concat(diskHealth(w), storeFileHealth(w))...)...)
-	out = append(out, about("hosts", slices.Concat(witnessHealth(w), kvmHealth(w), failoverHealth(w))...)...)
+	out = append(out, about("hosts", slices.Concat(witnessHealth(w), kvmHealth(w), failoverHealth(w), failoverRoomHealth(w))...)...)
 	if len(w.Unguarded) > 0 && len(w.Hosts) > 1 {
 		out = append(out, Finding{Severity: Info, What: "VMs run on hosts without a fencing agent (guard): " + units.Some(w.Unguarded), Object: "hosts",
 			Means: "if such a host hangs, its VMs restart elsewhere after 30 s while the old guests may still run; " +

@@ -21,6 +21,9 @@ type Without struct {
 	Served     bool   `json:"attachedThere" doc:"whether that host serves it"`
 	Stops      string `json:"stops,omitempty" doc:"the requests that would wait, writes or all; absent if none would"`
 	QuorumLost bool   `json:"quorumLost,omitempty" doc:"whether the metadata quorum would be lost"`
+
+	StrandedVM     string `json:"strandedVm,omitempty" doc:"its VM, if that would find no other host"`
+	StrandedReason string `json:"strandedReason,omitempty" doc:"why no host fits that VM"`
 }
 
 // WithoutHost describes a volume whose risk without a host is r, and reports whether it involves that host.

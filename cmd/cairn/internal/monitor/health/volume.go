@@ -52,6 +52,7 @@ type Volume struct {
 
 	ID        uint64   `json:"id" doc:"ID, which is never reused"`
 	Name      string   `json:"name" doc:"name"`
+	VMs       []string `json:"vms,omitempty" doc:"the VMs that have it as a disk; absent in lists"`
 	SizeBytes uint64   `json:"sizeBytes" doc:"size in bytes"`
 	Allocated uint64   `json:"allocatedBytes" doc:"size of the allocated chunks, counting one replica"`
 	Trimmed   bool     `json:"-"` // it has empty chunks, which Allocated omits
