@@ -62,7 +62,7 @@ func TestVMFromImage(t *testing.T) {
 	n.Refuses("is a volume, not an image", "vm", "create", "x", "--image", "db-root")
 	n.Refuses("not a valid host name", "vm", "create", "x", "--image", "debian", "--hostname", "my web")
 	n.Refuses("not a valid public SSH key", "vm", "create", "x", "--image", "debian", "--ssh-key", user)
-	n.Refuses("--size requires --image", "vm", "create", "x", "--volume", "db-root", "--size", "1G")
+	n.Refuses("db-root already exists", "vm", "create", "x", "--volume", "db-root", "--size", "1G")
 	n.Refuses("needs a disk", "vm", "create", "x")
 	n.Refuses("17 disks", append([]string{"vm", "create", "x", "--image", "debian"}, slices.Repeat([]string{"--disk", "db-root"}, 15)...)...)
 	if is := n.Volumes(); is != before {

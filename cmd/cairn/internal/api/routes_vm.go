@@ -23,7 +23,7 @@ var vmOps = []op{
 		withFlags[vmops.StartVM]("vm start {VM}"), do(vmops.VMs, vmops.VMService.Start)),
 	mutate(http.MethodPost, "/vms/{name}/stop", "stopVM", "Shut down a VM", bindVM,
 		withFlags[vmops.StopVM]("vm stop {VM}"), do(vmops.VMs, vmops.VMService.Stop)),
-	mutate(http.MethodDelete, "/vms/{name}", "removeVM", "Remove a VM and keep its volumes", []rpc{commandRPC(&pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{}})},
+	mutate(http.MethodDelete, "/vms/{name}", "removeVM", "Remove a VM, with or without its disks", []rpc{commandRPC(&pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{}})},
 		withFlags[vmops.RemoveVM]("vm rm {VM}"), do(vmops.VMs, vmops.VMService.Remove)),
 	mutate(http.MethodPost, "/vms/{name}/reboot", "rebootVM", "Reboot a VM", bindVM,
 		withFlags[vmops.RebootVM]("vm reboot {VM}"), do(vmops.VMs, vmops.VMService.Reboot)),

@@ -27,8 +27,8 @@ type CreateVM struct {
 	request.Creates
 
 	Name   string   `json:"name" doc:"name of the VM"`
-	Volume string   `json:"volume,omitempty" flag:"volume" doc:"volume for the first disk"`
-	Image  string   `json:"image,omitempty" flag:"image" typical:"true" doc:"image to clone as the first disk; the clone is named by --volume (default: the VM's name)"`
+	Volume string   `json:"volume,omitempty" flag:"volume" doc:"volume for the first disk; with --image or --size, the name of the new volume (default: the VM's name)"`
+	Image  string   `json:"image,omitempty" flag:"image" typical:"true" doc:"image to clone as the first disk"`
 	Disks  []string `json:"disks,omitempty" flag:"disk" doc:"additional volume"`
 	VMSettings
 	Display   VNCDisplay `json:"display,omitempty" flag:"display" sample:"vnc" doc:"add a display of the type vnc, which \"cairn vm display\" shows (default: serial console only)"`
@@ -39,9 +39,9 @@ type CreateVM struct {
 	Firmware  string     `json:"firmware,omitempty" flag:"firmware" enum:"uefi,uefi-secure" doc:"firmware: uefi, or uefi-secure for Secure Boot (default: BIOS)"`
 	TPM       bool       `json:"tpm,omitempty" flag:"tpm" doc:"add a TPM 2.0 device; requires swtpm on the hosts"`
 
-	Size     uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"size of the first disk, with --image (default: the size of the image)"`
-	Replicas uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas of the new volumes, with --image (default: the image's for the first disk)"`
-	Key      string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the new volumes, with --image; --encrypt=NAME selects the [[key]]"`
+	Size     uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"size of a new first disk, which is empty without --image (default: the size of the image)"`
+	Replicas uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas of the new volumes, with --image or --size (default: the image's for the first disk)"`
+	Key      string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the new volumes, with --image or --size; --encrypt=NAME selects the [[key]]"`
 	Hostname string `json:"hostname,omitempty" flag:"hostname" doc:"hostname of the guest, with --image (default: the VM's name)"`
 	SeedChange
 	Crossing
@@ -78,15 +78,24 @@ func (r CreateVM) Check() error {
 	if err := cmp.Or(r.check(machine.Spec{Name: r.Name, Disks: make([]machine.Disk, disks)}), nicErr); err != nil || r.Image != "" {
 		return err
 	}
-	given := []bool{r.Size > 0, len(admin.ValueOr(r.Keys, nil)) > 0, admin.ValueOr(r.UserData, "") != "", r.Hostname != "", r.Key != "", r.Replicas > 0}
-	if i := slices.Index(given, true); i >= 0 {
-		return status.Errorf(status.Invalid, "--%s requires --image", []string{"size", "ssh-key", "user-data", "hostname", "encrypt", "replicas"}[i])
-	}
-	if r.Volume == "" {
-		return status.Errorf(status.Invalid, "a VM needs a disk: name a volume with --volume, or an image with --image")
+	given := []bool{len(admin.ValueOr(r.Keys, nil)) > 0, admin.ValueOr(r.UserData, "") != "", r.Hostname != ""}
+	switch i := slices.Index(given, true); {
+	case i >= 0:
+		return status.Errorf(status.Invalid, "--%s requires --image", []string{"ssh-key", "user-data", "hostname"}[i])
+	case r.makesDisk():
+		return nil
+	case r.Key != "":
+		return status.Errorf(status.Invalid, "--encrypt requires --image or --size")
+	case r.Replicas > 0:
+		return status.Errorf(status.Invalid, "--replicas requires --image or --size")
+	case r.Volume == "":
+		return status.Errorf(status.Invalid, "a VM needs a disk: name a volume with --volume or an image with --image, or give the --size of an empty one")
 	}
 	return nil
 }
+
+// makesDisk reports whether the first disk is a new volume.
+func (r CreateVM) makesDisk() bool { return r.Image != "" || r.Size > 0 }
 
 // Create defines a stopped VM, together with the volumes that it needs.
 func (s VMService) Create(ctx context.Context, r CreateVM) (*pb.VM, error) {
@@ -103,13 +112,13 @@ func (s VMService) Create(ctx context.Context, r CreateVM) (*pb.VM, error) {
 	r.applyTo(vm)
 	vm.Needs.Labels = r.Labels // including the empty ones
 	parts := VMParts{volumes: r.Disks, images: append([]string{r.Image}, r.CDROMs...), Nics: nics}
-	if r.Image == "" {
+	if !r.makesDisk() {
 		parts.volumes = append([]string{r.Volume}, r.Disks...)
 	}
 	if err := s.CheckTenants(ctx, vm, r.Crossing, parts); err != nil {
 		return nil, err
 	}
-	if r.Image == "" && !r.TPM && len(r.CDROMs) == 0 && r.Firmware == "" {
+	if !r.makesDisk() && !r.TPM && len(r.CDROMs) == 0 && r.Firmware == "" {
 		return s.define(ctx, vm, r.Transport, r.Bus, nil)
 	}
 	return s.createWithVolumes(ctx, vm, r)
@@ -196,7 +205,7 @@ func (s VMService) compareNew(ctx context.Context, d *admin.Differences, vm *pb.
 			d.Compare("first disk", vm.Volume, disk)
 		}
 	}
-	if r.Image == "" {
+	if !r.makesDisk() {
 		return nil
 	}
 	disk, err := s.Meta.Volume(ctx, vm.Volume)
@@ -204,6 +213,9 @@ func (s VMService) compareNew(ctx context.Context, d *admin.Differences, vm *pb.
 		return err
 	}
 	volumeops.CompareSettings(d, "the first disk's ", disk, &pb.CreateVolume{SizeBytes: r.Size, Replicas: r.Replicas, WrappedBy: r.Key})
+	if r.Image == "" {
+		return nil
+	}
 	content, err := r.content(cmp.Or(r.Hostname, seed.HostnameOf(r.Name)))
 	content.Hostname = r.Hostname
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -24,10 +25,11 @@ type RemoveVM struct {
 	VM        string       `json:"-" path:"name" doc:"name of the VM"`
 	Keep      request.Span `json:"-" query:"keep" flag:"keep" default:"24h" doc:"period during which the VM can be undeleted, such as 12h or 7d"`
 	Now       bool         `json:"-" query:"now" flag:"now" doc:"delete permanently: at once for an administrator, otherwise after the minimum undelete period"`
+	Disks     bool         `json:"-" query:"disks" flag:"disks" doc:"delete its disks too, with their snapshots; undeleting the VM brings them back"`
 	DeleteTPM bool         `json:"-" query:"deleteTpm" flag:"delete-tpm" doc:"delete the TPM state although it has been used, and may hold the only key to the disks"`
 }
 
-// Remove removes a VM's definition and its auxiliary volumes. Its other volumes stay.
+// Remove removes a VM's definition and its auxiliary volumes. Its disks stay, unless r says otherwise.
 func (s VMService) Remove(ctx context.Context, r RemoveVM) error {
 	name, keep := r.VM, r.Keep.Duration()
 	if r.Now {
@@ -61,7 +63,30 @@ func (s VMService) Remove(ctx context.Context, r RemoveVM) error {
 			return status.Errorf(status.Of(err), "VM %s has been removed, but its auxiliary volume %s could not be: %w", name, disk, err)
 		}
 	}
+	disks := slices.DeleteFunc(state.VolumesOf(res.Vm), func(v string) bool { return res.Vm.Roles[v] != "" })
+	if r.Disks {
+		return s.removeDisks(ctx, name, disks, keep)
+	}
+	if len(disks) > 0 {
+		s.Say("its disks are kept: %s", strings.Join(disks, ", "))
+	}
 	return nil
+}
+
+// removeDisks removes as many of a deleted VM's disks as it can.
+func (s VMService) removeDisks(ctx context.Context, vm string, disks []string, keep time.Duration) error {
+	var left []string
+	var first error
+	for _, disk := range disks {
+		err := volumeops.Volumes(s.Session).Remove(ctx, volumeops.RemoveVolume{Name: disk, Keep: request.Span(keep)})
+		if err != nil && status.Of(err) != status.NotFound {
+			left, first = append(left, disk), cmp.Or(first, err)
+		}
+	}
+	if first == nil {
+		return nil
+	}
+	return status.Errorf(status.Of(first), "VM %s has been removed, but these disks are left for `cairn volume rm`: %s: %w", vm, strings.Join(left, ", "), first)
 }
 
 // removeOwn removes disk if it is an auxiliary volume of this VM, and otherwise does nothing. A disc

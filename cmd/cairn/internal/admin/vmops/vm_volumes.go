@@ -15,8 +15,8 @@ import (
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
 
-// createWithVolumes creates a VM together with its own volumes: a first disk cloned from an image
-// and grown to size, a cloud-init seed with a new instance ID, its discs, and the UEFI and TPM
+// createWithVolumes creates a VM together with its own volumes: a first disk that is empty or a
+// clone of an image, a cloud-init seed with a new instance ID, its discs, and the UEFI and TPM
 // state. If a step fails, the earlier steps are rolled back.
 func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from CreateVM) (_ *pb.VM, err error) {
 	content, err := from.content(cmp.Or(from.Hostname, seed.HostnameOf(vm.Name)))
@@ -37,17 +37,13 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 			}
 		}
 	}()
-	var disk *pb.Volume
-	if from.Image == "" {
-		disk, err = s.Meta.Volume(ctx, vm.Volume)
-	} else {
-		vm.Volume = cmp.Or(vm.Volume, vm.Name)
-		if disk, err = volumeops.Images(s.Session).Clone(ctx, from.Image, vm.Volume, vm.GetNeeds().GetTenant(), from.Key, from.Size); err == nil {
-			made = append(made, disk.Name)
-		}
-		if err == nil && from.Replicas != 0 {
-			err = volumeops.Volumes(s.Session).SetReplicas(ctx, disk.Name, from.Replicas)
-		}
+	vm.Volume = cmp.Or(vm.Volume, vm.Name)
+	disk, err := s.firstDisk(ctx, vm, from)
+	if err == nil && from.makesDisk() {
+		made = append(made, disk.Name)
+	}
+	if err == nil && from.Image != "" && from.Replicas != 0 {
+		err = volumeops.Volumes(s.Session).SetReplicas(ctx, disk.Name, from.Replicas)
 	}
 	if err != nil {
 		return nil, err
@@ -97,6 +93,19 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 	return s.createSeed(ctx, def, content, func(bytes uint64) error {
 		return own(def, machine.Seed, s.stateVolumeCreator(ctx, disk, from.Replicas, bytes))
 	})
+}
+
+// firstDisk finds, clones or creates the first disk of a new VM.
+func (s VMService) firstDisk(ctx context.Context, vm *pb.VM, from CreateVM) (*pb.Volume, error) {
+	switch {
+	case !from.makesDisk():
+		return s.Meta.Volume(ctx, vm.Volume)
+	case from.Image != "":
+		return volumeops.Images(s.Session).Clone(ctx, from.Image, vm.Volume, vm.GetNeeds().GetTenant(), from.Key, from.Size)
+	}
+	ctx, cancel := admin.Uninterruptible(ctx) // otherwise it would be unknown whether the volume exists
+	defer cancel()
+	return volumeops.Volumes(s.Session).Create(ctx, volumeops.CreateVolume{Name: vm.Volume, SizeBytes: from.Size, Replicas: from.Replicas, Tenant: vm.GetNeeds().GetTenant(), WrappedBy: from.Key})
 }
 
 // createSeed gives a VM that has just been defined its seed, which needs the NICs' addresses. addVolume

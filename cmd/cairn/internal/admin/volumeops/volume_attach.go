@@ -5,6 +5,7 @@ package volumeops
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -93,6 +94,15 @@ func (s VolumeService) Show(ctx context.Context, name string) (*health.Volume, e
 		return nil, err
 	}
 	w := ViewVolume(v)
+	vms, err := s.AllVMs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, vm := range vms {
+		if v.DeletedUnixNs == 0 && slices.Contains(state.VolumesOf(vm), v.Name) {
+			w.VMs = append(w.VMs, vm.Name)
+		}
+	}
 	hosts, err := s.Meta.Hosts(ctx)
 	if err != nil {
 		return nil, err

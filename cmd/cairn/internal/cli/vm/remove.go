@@ -17,11 +17,11 @@ import (
 func remove(c *command.Cluster) *cobra.Command {
 	var r vmops.RemoveVM
 	cmd := &cobra.Command{
-		Use: "rm NAME", Short: "Delete a VM and keep its disks; it can be undeleted for a day", Args: cobra.ExactArgs(1),
-		Long: `Delete a stopped VM, with its UEFI variables, TPM state, cloud-init seed and disc. Its disks are kept.
-A TPM state that has been used may hold the only key to them, so deleting it takes --delete-tpm.
+		Use: "rm NAME", Short: "Delete a VM; it can be undeleted for a day", Args: cobra.ExactArgs(1),
+		Long: `Delete a stopped VM, with its UEFI variables, TPM state, cloud-init seed and disc. Its disks are kept,
+unless you add --disks. A TPM state that has been used may hold the only key to them, so deleting it takes --delete-tpm.
 The VM's name and addresses are free at once. "cairn vm undelete" brings it back, with its snapshots.`,
-		Example: "  cairn vm rm web\n  cairn vm undelete web\n  cairn vm rm scratch --now",
+		Example: "  cairn vm rm web\n  cairn vm undelete web\n  cairn vm rm scratch --disks --now",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM = args[0]
 			return vmops.VMs(s).Remove(ctx, r)

@@ -32,8 +32,8 @@ func create(c *command.Cluster) *cobra.Command {
 	var r vmops.CreateVM
 	var files seedFlags
 	cmd := &cobra.Command{
-		Use: "create NAME --volume VOLUME|--image IMAGE", Short: "Create a VM without starting it", Args: cobra.ExactArgs(1),
-		Example: "  cairn vm create web --volume web-root --memory 512M --cpus 2\n  cairn vm create web2 --image debian-12 --size 20G --ssh-key ~/.ssh/id_ed25519.pub --nic bridge=br0\n  cairn vm create tiny --volume v --kernel vmlinuz --initrd initrd.img --append console=ttyS0",
+		Use: "create NAME --volume VOLUME|--image IMAGE|--size SIZE", Short: "Create a VM without starting it", Args: cobra.ExactArgs(1),
+		Example: "  cairn vm create web --volume web-root --memory 512M --cpus 2\n  cairn vm create web2 --image debian-12 --size 20G --ssh-key ~/.ssh/id_ed25519.pub --nic bridge=br0\n  cairn vm create new --size 40G --cdrom installer\n  cairn vm create tiny --volume v --kernel vmlinuz --initrd initrd.img --append console=ttyS0",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if r.Name = args[0]; slices.Contains(files.keys, "") {
 				return command.Usagef("--ssh-key needs the name of a file")

@@ -121,6 +121,9 @@ func volumeShow(c *command.Cluster) *cobra.Command {
 				{"replicas", replicaSummary(fmt.Sprint(w.Replicas), w.Wanted, w.Domain)}, {"state", w.State}, {"health", w.HealthText()}, {"attached on", w.HolderText()},
 				{"uri", units.Dash(w.URI)}, {"epoch, revision", fmt.Sprintf("%d, %d", w.Epoch, w.Revision)}, {"created", w.Created}}
 			rows = append(rows, w.AdminRows()...)
+			if len(w.VMs) > 0 {
+				rows = append(rows, []string{"disk of VM", strings.Join(w.VMs, " ")})
+			}
 			if len(w.Snapshots) > 0 {
 				rows = append(rows, []string{"snapshots", strings.Join(w.Snapshots, " ")})
 			}

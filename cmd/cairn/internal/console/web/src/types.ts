@@ -303,6 +303,8 @@ export interface Heat {
 }
 
 export interface Host {
+  assignedCpus?: number;
+  assignedMemoryBytes?: number;
   clockMs: number;
   controlAddr: string;
   cpus: number;
@@ -334,6 +336,8 @@ export interface HostCopy {
 }
 
 export interface HostDetail {
+  assignedCpus?: number;
+  assignedMemoryBytes?: number;
   attached: string[];
   clockMs: number;
   controlAddr: string;
@@ -1465,6 +1469,7 @@ export interface Volume {
   unencryptedSnapshots?: string[];
   unleased?: boolean;
   uri?: string;
+  vms?: string[];
 }
 
 export interface VolumeQoS {
@@ -1514,6 +1519,8 @@ export interface Without {
   copiesLeft: number;
   quorumLost?: boolean;
   stops?: string;
+  strandedReason?: string;
+  strandedVm?: string;
   volume: string;
 }
 
