@@ -83,11 +83,19 @@ func (a *apply) deleteVM(op *pb.DeleteVM) (*pb.Result, error) {
 	}
 	a.unindexVM(vm)
 	a.kv.Delete(key(tVM, op.Name))
-	if undoable {
-		return a.keepDeletedVM(vm, a.vmKeepSeconds(vm, op)), nil
+	if !undoable {
+		a.event("VM %s removed", op.Name)
+		return &pb.Result{Vm: vm}, nil
 	}
-	a.event("VM %s removed", op.Name)
-	return &pb.Result{Vm: vm}, nil
+	res := a.keepDeletedVM(vm, a.vmKeepSeconds(vm, op))
+	if op.Disks {
+		disks, err := a.deleteDisks(vm, op)
+		if err != nil {
+			return nil, err
+		}
+		res.Volumes = append(res.Volumes, disks...)
+	}
+	return res, nil
 }
 
 // CheckRemovable refuses the removal of a VM that is not stopped. vm may be nil.

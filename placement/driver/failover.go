@@ -11,9 +11,11 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// looksMax bounds the work for VMs that find no free host, each of which costs a look at every host.
+const looksMax = 1 << 18
+
 // failover rehearses the loss of one host, or of each in turn if host is "". The answer for all hosts
-// begins with those that have the most memory assigned, and ends early once many VMs have found no
-// free host, because each of those costs a look at the whole cluster.
+// begins with those that have the most memory assigned, and ends early after looksMax.
 func (s *scene) failover(host string) (*pb.PlaceAnswer, error) {
 	var hosts []int
 	for i, h := range s.pic.Hosts {
@@ -29,7 +31,7 @@ func (s *scene) failover(host string) (*pb.PlaceAnswer, error) {
 	})
 	ans, refused := &pb.PlaceAnswer{}, 0
 	for _, i := range hosts {
-		if refused >= refusalsMax {
+		if refused*len(s.pic.Hosts) >= looksMax {
 			break
 		}
 		if s.pic.Policy.GetRestartMs() < 0 || s.pic.Hosts[i].KeepsVms {
@@ -46,6 +48,7 @@ func (s *scene) failover(host string) (*pb.PlaceAnswer, error) {
 type rehearsal struct {
 	*scene
 	lost    int
+	queue   []*placement.Job
 	refused int // VMs that found no free host
 	undo    []func() error
 }
@@ -56,18 +59,14 @@ func (r *rehearsal) run() (stranded []*pb.StrandedVM) {
 	h := r.pic.Hosts[r.lost]
 	r.fleet.SetUp(r.lost, false)
 	defer r.restore(h.Up)
-	var queue []*placement.Job
 	for _, j := range r.fleet.Jobs(r.lost) {
 		r.release(j, r.lost)
-		if vm := r.vms[j.Name]; vm.Desired == "running" && !j.Batch { // a batch VM can wait
-			queue = append(queue, r.request(vm))
-		}
 	}
 	if r.order == placement.Priority {
-		slices.SortStableFunc(queue, func(a, b *placement.Job) int { return cmp.Compare(b.Class, a.Class) })
+		slices.SortStableFunc(r.queue, func(a, b *placement.Job) int { return cmp.Compare(b.Class, a.Class) })
 	}
-	for _, j := range queue {
-		if !r.place(j) {
+	for k := 0; k < len(r.queue); k++ { // an eviction adds to it
+		if j := r.queue[k]; !r.place(j) {
 			weightless := *j
 			weightless.Need = placement.Amounts{}
 			stranded = append(stranded, &pb.StrandedVM{Vm: j.Name, Host: h.Name, Reason: r.sched.Refusals(j), LacksRoom: r.sched.Decide(&weightless).Host >= 0})
@@ -98,11 +97,15 @@ func (r *rehearsal) place(j *placement.Job) bool {
 	return true
 }
 
+// release takes a VM off its host, and queues it unless it can wait, or has room reserved where it is moving to.
 func (r *rehearsal) release(j *placement.Job, from int) {
 	if err := r.fleet.Release(j.Name); err != nil {
 		panic("driver: a VM of the scene cannot be taken out: " + err.Error())
 	}
 	r.undo = append(r.undo, func() error { return r.fleet.Hold(j, from) })
+	if vm := r.vms[j.Name]; vm.Desired == "running" && !j.Batch && destination(vm) == "" {
+		r.queue = append(r.queue, r.request(vm))
+	}
 }
 
 func (r *rehearsal) restore(up bool) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/meta/leader"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -34,20 +35,24 @@ func TestFailoverRehearsal(t *testing.T) {
 		"one spare host serves for all": {func(_ *leader.Picture, _, _, c *pb.VM) { c.Desired = "stopped" }, ""},
 		"the spare host is down":        {func(p *leader.Picture, _, _, c *pb.VM) { c.Desired, p.Hosts[2].Up = "stopped", false }, "a+ b+"},
 		"the spare host is drained":     {func(p *leader.Picture, _, _, c *pb.VM) { c.Desired, p.Hosts[2].Drained = "stopped", true }, "a+ b+"},
-		"two VMs want the same room":    {func(_ *leader.Picture, _, _, c *pb.VM) { c.Host, c.Cpus = "h0", 2 }, ""},
+		"two VMs share the spare host":  {func(p *leader.Picture, _, _, c *pb.VM) { c.Host, c.Cpus, p.Hosts[2].Cpus = "h0", 2, 5 }, ""},
 		"only one of two fits":          {func(p *leader.Picture, _, _, c *pb.VM) { c.Host, c.Cpus, p.Hosts[2].Cpus = "h0", 2, 3 }, "c+"},
 		"a paused VM stays":             {func(_ *leader.Picture, a, _, _ *pb.VM) { a.Desired = "paused" }, "b+ c+"},
 		"a batch VM can wait":           {func(_ *leader.Picture, a, _, _ *pb.VM) { a.Needs.Batch = true }, "b+ c+"},
 		"a VM is tied to its host":      {func(_ *leader.Picture, a, _, _ *pb.VM) { a.Needs.Labels = map[string]string{"host": "h0"} }, "a b+ c+"},
 		"failover is off":               {func(p *leader.Picture, _, _, _ *pb.VM) { p.Policy.RestartMs = -1 }, ""},
-		"a VM evicts another":           {func(p *leader.Picture, a, _, _ *pb.VM) { p.Policy.Order, a.Needs.Priority = "priority", 1 }, "b+ c+"},
-		"priorities are not in use":     {func(_ *leader.Picture, a, _, _ *pb.VM) { a.Needs.Priority = 1 }, "a+ b+ c+"},
+		"a VM evicts another":           {func(p *leader.Picture, a, _, _ *pb.VM) { p.Policy.Order, a.Needs.Priority = "priority", 1 }, "b+ b+ c+"},
+		"a VM evicts a batch VM": {func(p *leader.Picture, a, b, c *pb.VM) {
+			p.Policy.Order, a.Needs.Priority, b.Needs.Batch, c.Needs.Batch = "priority", 1, true, true
+		}, ""},
+		"a VM is migrating": {func(_ *leader.Picture, a, _, c *pb.VM) {
+			c.Desired, a.Queue = "stopped", &pb.VMQueue{Step: state.StepMigrating, NextHost: "h2"}
+		}, "b+"},
+		"priorities are not in use": {func(_ *leader.Picture, a, _, _ *pb.VM) { a.Needs.Priority = 1 }, "a+ b+ c+"},
 	} {
 		p := cluster(3, vm("a", 3, "h0"), vm("b", 3, "h1"), vm("c", 3, "h2"))
 		p.Policy.Policy = "max"
-		if c.change(p, p.VMs[0], p.VMs[1], p.VMs[2]); name == "two VMs want the same room" {
-			p.Hosts[2].Cpus = 5
-		}
+		c.change(p, p.VMs[0], p.VMs[1], p.VMs[2])
 		if got := stranded(t, p, ""); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
@@ -74,7 +79,7 @@ func TestFailoverOfAFullClusterEndsEarly(t *testing.T) {
 		p.VMs = append(p.VMs, vm(fmt.Sprint("m", i), 4, h.Name))
 	}
 	p.VMs[700].MemoryBytes = 2 * gib
-	if got := strings.Fields(stranded(t, p, "")); len(got) != refusalsMax || got[0] != "m700+" {
+	if got := strings.Fields(stranded(t, p, "")); len(got) != looksMax/1000+1 || got[0] != "m700+" {
 		t.Error(got)
 	}
 }

@@ -9888,6 +9888,7 @@ type DeleteVM struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	KeepSeconds   int64                  `protobuf:"varint,830,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"`
 	Discard       bool                   `protobuf:"varint,1620,opt,name=discard,proto3" json:"discard,omitempty"` // as in DeleteVolume
+	Disks         bool                   `protobuf:"varint,5100,opt,name=disks,proto3" json:"disks,omitempty"`     // delete all its disks too, or nothing
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9939,6 +9940,13 @@ func (x *DeleteVM) GetKeepSeconds() int64 {
 func (x *DeleteVM) GetDiscard() bool {
 	if x != nil {
 		return x.Discard
+	}
+	return false
+}
+
+func (x *DeleteVM) GetDisks() bool {
+	if x != nil {
+		return x.Disks
 	}
 	return false
 }
@@ -15909,11 +15917,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05PutVM\x12\x1c\n" +
 	"\x02vm\x18\x01 \x01(\v2\f.cairn.v1.VMR\x02vm\x12\x16\n" +
 	"\x06create\x18\x02 \x01(\bR\x06create\x12!\n" +
-	"\brevision\x18\xf0\x01 \x01(\x04B\x04\xe8\xf0\x1b\x06R\brevision\"i\n" +
+	"\brevision\x18\xf0\x01 \x01(\x04B\x04\xe8\xf0\x1b\x06R\brevision\"\x86\x01\n" +
 	"\bDeleteVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12(\n" +
 	"\fkeep_seconds\x18\xbe\x06 \x01(\x03B\x04\xf0\xf0\x1b\aR\vkeepSeconds\x12\x1f\n" +
-	"\adiscard\x18\xd4\f \x01(\bB\x04\xf0\xf0\x1b\aR\adiscard\"o\n" +
+	"\adiscard\x18\xd4\f \x01(\bB\x04\xf0\xf0\x1b\aR\adiscard\x12\x1b\n" +
+	"\x05disks\x18\xec' \x01(\bB\x04\xe8\xf0\x1b\tR\x05disks\"o\n" +
 	"\n" +
 	"UndeleteVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +

@@ -47,8 +47,14 @@ func TestRemoveVMWithItsDisks(t *testing.T) {
 
 	n.OK("volume", "snapshot", "create", "shop@base")
 	n.OK("volume", "clone", "shop@base", "copy")
-	n.Refuses("these disks are left for `cairn volume rm`: shop:", "vm", "rm", "shop", "--disks", "--now")
-	if is := n.Volumes(); !strings.Contains(is, "shop") || strings.Contains(is, "data") {
-		t.Errorf("only the disk with a clone should stay: %s", is)
+	all = n.Volumes()
+	n.Refuses("has clones", "vm", "rm", "shop", "--disks", "--now")
+	if is := n.Volumes(); is != all {
+		t.Errorf("volumes before the refusal: %s, after: %s", all, is)
+	}
+	n.OK("volume", "rm", "copy", "--now")
+	n.OK("vm", "rm", "shop", "--disks", "--now")
+	if is := n.Volumes(); is != none {
+		t.Errorf("these are left: %s", is)
 	}
 }

@@ -62,6 +62,15 @@ func (s *Session) AllVMs(ctx context.Context) ([]*pb.VM, error) {
 	return rep.GetVms(), err
 }
 
+// VisibleVMs is AllVMs for a view that is also open to roles that see no VMs.
+func (s *Session) VisibleVMs(ctx context.Context) ([]*pb.VM, error) {
+	vms, err := s.AllVMs(ctx)
+	if status.Of(err) == status.Permission {
+		return nil, nil
+	}
+	return vms, err
+}
+
 // ViewHost describes a host. A tenant's client gets its control address only in order to call it.
 func (s *Session) ViewHost(h *pb.HostState) health.Host {
 	w := health.ViewHost(h)

@@ -34,7 +34,7 @@ var (
 var storeOps = []op{
 	get("/stores", "stores", "List the stores with their disks", seeCluster, fixedCommand[none]("store", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (stores []health.Store, err error) {
-			hosts, err := clusterops.Hosts(s).List(ctx)
+			hosts, err := s.HostViews(ctx)
 			for _, h := range hosts {
 				stores = append(stores, h.Stores...)
 			}

@@ -10,7 +10,6 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 )
@@ -85,7 +84,7 @@ func (d *driver) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest) (*c
 	if at := r.AccessibleTopology.GetSegments()[topologyKey]; at != "" && at != id {
 		return &csi.GetCapacityResponse{}, nil
 	}
-	hosts, err := clusterops.Hosts(d.s).List(ctx)
+	hosts, err := d.s.HostViews(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -58,7 +58,7 @@ func (s HostService) List(ctx context.Context) ([]health.Host, error) {
 	if err != nil || s.Meta.ForTenant() { // a tenant sees only its own VMs
 		return hosts, err
 	}
-	vms, err := s.AllVMs(ctx)
+	vms, err := s.VisibleVMs(ctx)
 	health.Assign(hosts, vms)
 	return hosts, err
 }
@@ -99,14 +99,13 @@ func (s ClusterService) addComparePeriod(ctx context.Context, w *health.Cluster,
 }
 
 // addVMs adds the VMs, with what they take and what is wrong with them.
-func (s ClusterService) addVMs(ctx context.Context, w *health.Cluster, vms []*pb.VM, hosts []*pb.HostState, said map[string]*pb.HostStatusReply) (err error) {
+func (s ClusterService) addVMs(ctx context.Context, w *health.Cluster, vms []*pb.VM, hosts []*pb.HostState, said map[string]*pb.HostStatusReply) {
 	w.VMs, w.DownVMs, w.Unguarded = vms, health.DownVMs(vms, said), health.Unguarded(vms, hosts)
 	w.Uncounted = health.VMAccounting(vms, said, w.Tenants)
 	health.Assign(w.Hosts, vms)
 	if len(hosts) > 1 && len(vms) > 0 {
-		w.Stranded, err = Hosts(s.Session).stranded(ctx, "")
+		w.Stranded, _ = Hosts(s.Session).stranded(ctx, "") // a forecast must not hide the present
 	}
-	return err
 }
 
 // statusFrom builds the status from the given host reports, or polls the hosts if heard is nil.
@@ -154,9 +153,7 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	}
 	said := heard.mergeInto(w.Hosts)
 	w.RebalancingOff = w.Crowded() && s.rebalancingOff(ctx)
-	if err := s.addVMs(ctx, w, heard.vms, hosts, said); err != nil {
-		return nil, err
-	}
+	s.addVMs(ctx, w, heard.vms, hosts, said)
 	w.Meta = <-nodes
 	if !slices.ContainsFunc(w.Meta, func(m health.MetaNode) bool { return m.Leader }) {
 		w.Meta = MetaNodes(s.Session).List(ctx) // the first list predates the leader that has since replied

@@ -35,16 +35,10 @@ func (s VMService) Remove(ctx context.Context, r RemoveVM) error {
 	if r.Now {
 		keep = 0
 	}
-	if !r.DeleteTPM {
-		vm, err := s.Get(ctx, name)
-		if err == nil && vm.Desired == "stopped" { // the metadata refuses any other
-			err = s.checkNoUsedTPM(ctx, vm, ", or add --delete-tpm")
-		}
-		if err != nil {
-			return err
-		}
+	if err := s.checkRemoval(ctx, r); err != nil {
+		return err
 	}
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: name, KeepSeconds: units.Seconds(keep)}}})
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: name, KeepSeconds: units.Seconds(keep), Disks: r.Disks}}})
 	if err != nil {
 		return err
 	}
@@ -63,30 +57,38 @@ func (s VMService) Remove(ctx context.Context, r RemoveVM) error {
 			return status.Errorf(status.Of(err), "VM %s has been removed, but its auxiliary volume %s could not be: %w", name, disk, err)
 		}
 	}
-	disks := slices.DeleteFunc(state.VolumesOf(res.Vm), func(v string) bool { return res.Vm.Roles[v] != "" })
-	if r.Disks {
-		return s.removeDisks(ctx, name, disks, keep)
-	}
-	if len(disks) > 0 {
-		s.Say("its disks are kept: %s", strings.Join(disks, ", "))
+	if disks := strings.Join(state.DisksOf(res.Vm), ", "); r.Disks {
+		s.Say("its disks have been removed: %s", disks)
+	} else if disks != "" {
+		s.Say("its disks are kept: %s", disks)
 	}
 	return nil
 }
 
-// removeDisks removes as many of a deleted VM's disks as it can.
-func (s VMService) removeDisks(ctx context.Context, vm string, disks []string, keep time.Duration) error {
-	var left []string
-	var first error
-	for _, disk := range disks {
-		err := volumeops.Volumes(s.Session).Remove(ctx, volumeops.RemoveVolume{Name: disk, Keep: request.Span(keep)})
-		if err != nil && status.Of(err) != status.NotFound {
-			left, first = append(left, disk), cmp.Or(first, err)
+// checkRemoval makes the checks that need the VM's hosts.
+func (s VMService) checkRemoval(ctx context.Context, r RemoveVM) error {
+	vm, err := s.Get(ctx, r.VM)
+	if err != nil || vm.Desired != "stopped" { // the metadata refuses any other
+		return err
+	}
+	if !r.DeleteTPM {
+		if err := s.checkNoUsedTPM(ctx, vm, ", or add --delete-tpm"); err != nil {
+			return err
 		}
 	}
-	if first == nil {
+	if !r.Disks {
 		return nil
 	}
-	return status.Errorf(status.Of(first), "VM %s has been removed, but these disks are left for `cairn volume rm`: %s: %w", vm, strings.Join(left, ", "), first)
+	for _, disk := range state.DisksOf(vm) {
+		v, err := s.Meta.Volume(ctx, disk)
+		if err == nil && len(v.Layers) > 0 && volumeops.IsDetached(v) { // a client may be reading its snapshots
+			err = s.Meta.Unused(ctx, disk, "")
+		}
+		if err != nil && status.Of(err) != status.NotFound {
+			return err
+		}
+	}
+	return nil
 }
 
 // removeOwn removes disk if it is an auxiliary volume of this VM, and otherwise does nothing. A disc

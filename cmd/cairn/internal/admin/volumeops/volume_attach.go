@@ -94,7 +94,7 @@ func (s VolumeService) Show(ctx context.Context, name string) (*health.Volume, e
 		return nil, err
 	}
 	w := ViewVolume(v)
-	vms, err := s.AllVMs(ctx)
+	vms, err := s.VisibleVMs(ctx)
 	if err != nil {
 		return nil, err
 	}

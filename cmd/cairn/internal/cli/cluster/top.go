@@ -153,7 +153,7 @@ func (t *topSampler) next(ctx context.Context) (sample topSample, err error) {
 		total.Add(io)
 		sample.volumes = append(sample.volumes, topLine{v.Name, v.HolderHost, v.Health.State, io.Rate(t.at.Unix(), seconds)})
 	}
-	hosts, err := clusterops.Hosts(t.s).List(ctx)
+	hosts, err := t.s.HostViews(ctx)
 	for _, h := range hosts {
 		state := "down"
 		if h.Up {

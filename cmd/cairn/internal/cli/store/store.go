@@ -34,7 +34,7 @@ func storeListCommand(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List stores", Args: cobra.NoArgs,
 		Example: "  cairn store ls\n  cairn store ls -o json",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			hs, err := clusterops.Hosts(s).List(ctx)
+			hs, err := s.HostViews(ctx)
 			if err != nil {
 				return err
 			}

@@ -22,8 +22,8 @@ func failoverRoomHealth(w *Cluster) []Finding {
 	if len(vms) == 0 {
 		return nil
 	}
-	f := Finding{Code: "no-room-for-failover", Severity: Warning, What: "the other hosts have no room for these VMs to fail over: " + units.Some(vms),
-		Means: "they stay off if their host fails: " + units.Some(slices.Compact(hosts)),
+	f := Finding{Code: "no-room-for-failover", Severity: Warning, What: "the other hosts have no room for these VMs to fail over: " + units.Some(slices.Compact(slices.Sorted(slices.Values(vms)))),
+		Means: "some of them stay off if one of these hosts fails: " + units.Some(slices.Compact(hosts)),
 		Next:  fmt.Sprintf("`cairn host show %s --if-lost` says what is short; add a host, or stop or shrink a VM", hosts[0])}
 	if slices.ContainsFunc(w.Hosts, func(h Host) bool { return h.Away != "" }) { // the spare room is in use as intended
 		f.Severity = Notice
