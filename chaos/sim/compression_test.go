@@ -37,7 +37,8 @@ func runCompressed(t *testing.T, seeds int, config func(uint64) Config, wanted .
 var usualCompression = []string{"compressed blocks under faults", "compressed copy installed", "compressed copy installed on format 6", mergedCompressed,
 	"compressed block rescued", "saved bytes recounted"}
 
-func TestCompressionSeeds(t *testing.T) { runCompressed(t, 8, anyFaults, usualCompression...) }
+// About one seed in five sends a compressed copy to a store of format 6.
+func TestCompressionSeeds(t *testing.T) { runCompressed(t, 18, anyFaults, usualCompression...) }
 
 func TestLongCompressionSeeds(t *testing.T) {
 	testenv.Long(t)
