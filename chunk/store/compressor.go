@@ -100,11 +100,18 @@ func (s *Store) noteUntried(g *segment, v *vol, w *pageChange) {
 	}
 }
 
-// closed adds a segment to the backlog.
+// closed adds a segment to the backlog. A burst could fill the store before the next tick, so it wakes an idle compressor.
 func (c *compressor) closed(g *segment) {
 	if c.backlog += uint64(g.untried); c.victim != nil {
 		c.setCeiling()
+	} else if _, tolerated := c.free(); c.volumes != nil && c.farBehind(tolerated) {
+		c.budget = compressorPace
 	}
+}
+
+// farBehind reports whether the backlog is so large that writes may have to wait for it.
+func (c *compressor) farBehind(tolerated uint64) bool {
+	return c.backlog > 2*tolerated+2*uint64(c.s.super.segBlocks)
 }
 
 // free returns the room for new data, and the backlog that is no reason to compress.
@@ -219,7 +226,7 @@ func (c *compressor) seek() bool {
 func (c *compressor) setCeiling() uint64 {
 	free, tolerated := c.free()
 	occupied := c.s.occupied()
-	if c.backlog <= 2*tolerated+2*uint64(c.s.super.segBlocks) || occupied <= c.s.live/maxRatio { // nothing more can be gained
+	if !c.farBehind(tolerated) || occupied <= c.s.live/maxRatio { // nothing more can be gained
 		c.ceiling = 0
 	} else {
 		c.ceiling = max(cmp.Or(c.ceiling, occupied), (occupied+free)/closePart*(closePart-1))

@@ -206,11 +206,14 @@ func TestCompressorResumesAfterReadErrors(t *testing.T) {
 // The writer is much faster than the compressor, which finishes one window for each tick.
 func TestFastWriterFindsTheStoreFullOnlyOnceItIsCompressed(t *testing.T) {
 	for _, random := range []int{halfRandom, 900, 8} { // the last two shrink to less than a third
-		fillFast(t, random)
+		fillFast(t, random, true)
 	}
 }
 
-func fillFast(t *testing.T, random int) {
+func TestBurstWakesTheCompressorBetweenTicks(t *testing.T) { fillFast(t, halfRandom, false) }
+
+// fillFast fills a store. Unless writes take time, it passes only while one waits.
+func fillFast(t *testing.T, random int, takesTime bool) {
 	s := openSick(t, formatSegments(t, 300))
 	s.ExcludeOldReleases()
 	s.Compress(map[ids.VolumeID]bool{1: true})
@@ -218,7 +221,7 @@ func fillFast(t *testing.T, random int) {
 	for b := ids.Block(0); ; b += fillerRun {
 		q := putWith(b, fillerRun, ids.Version(b+1), random)
 		q.ID, q.Flags = uint64(b), wire.FlagPlaced
-		if s.Submit([]*wire.Request{&q}, in); b%1024 == 0 {
+		if s.Submit([]*wire.Request{&q}, in); b == 0 || takesTime && b%1024 == 0 {
 			s.wait(100 * time.Millisecond)
 		}
 		for ticks := 0; in.got[q.ID] == nil; ticks++ {
