@@ -229,9 +229,19 @@ func (c *compressor) setCeiling() uint64 {
 	if !c.farBehind(tolerated) || occupied <= c.s.live/maxRatio { // nothing more can be gained
 		c.ceiling = 0
 	} else {
-		c.ceiling = max(cmp.Or(c.ceiling, occupied), (occupied+free)/closePart*(closePart-1))
+		c.ceiling = max(cmp.Or(c.ceiling, occupied), closeAt(occupied+free))
 	}
 	return free
+}
+
+// closeAt returns where the last part of so many blocks begins.
+func closeAt(blocks uint64) uint64 { return blocks / closePart * (closePart - 1) }
+
+// lowerCeiling follows a loss of free space that no write has caused.
+func (c *compressor) lowerCeiling() {
+	free, _ := c.free()
+	occupied := c.s.occupied()
+	c.ceiling = min(c.ceiling, max(occupied, closeAt(occupied+free)))
 }
 
 // holdsWrites reports whether writes have to wait for the next window.

@@ -206,14 +206,22 @@ func TestCompressorResumesAfterReadErrors(t *testing.T) {
 // The writer is much faster than the compressor, which finishes one window for each tick.
 func TestFastWriterFindsTheStoreFullOnlyOnceItIsCompressed(t *testing.T) {
 	for _, random := range []int{halfRandom, 900, 8} { // the last two shrink to less than a third
-		fillFast(t, random, true)
+		fillFast(t, random, true, nil)
 	}
 }
 
-func TestBurstWakesTheCompressorBetweenTicks(t *testing.T) { fillFast(t, halfRandom, false) }
+func TestBurstWakesTheCompressorBetweenTicks(t *testing.T) { fillFast(t, halfRandom, false, nil) }
 
-// fillFast fills a store. Unless writes take time, it passes only while one waits.
-func fillFast(t *testing.T, random int, takesTime bool) {
+func TestFastWriterWaitsForTheCompressorAfterAHoldBack(t *testing.T) {
+	fillFast(t, halfRandom, false, func(s *Store) {
+		if u := s.Usage(); u.HeldBytes == 0 && u.LiveBytes > u.UsableBytes/2 {
+			s.HoldBack(u.UsableBytes / 3)
+		}
+	})
+}
+
+// fillFast fills a store. Unless writes take time, it passes only while one waits. after, which may be nil, follows each write.
+func fillFast(t *testing.T, random int, takesTime bool, after func(*Store)) {
 	s := openSick(t, formatSegments(t, 300))
 	s.ExcludeOldReleases()
 	s.Compress(map[ids.VolumeID]bool{1: true})
@@ -233,8 +241,11 @@ func fillFast(t *testing.T, random int, takesTime bool) {
 		if mustOK(t, in.got[q.ID]).Room() != wire.RoomNew {
 			break
 		}
+		if after != nil {
+			after(s.Store)
+		}
 	}
-	if u := s.Usage(); waited == 0 || u.LiveBytes < u.UsableBytes*19/10 {
+	if u := s.Usage(); waited == 0 || u.LiveBytes < (u.UsableBytes-u.HeldBytes)*19/10 {
 		t.Errorf("after %d waits: %+v", waited, u)
 	}
 }

@@ -44,6 +44,7 @@ func (s *Store) overcommitted() bool {
 func (s *Store) HoldBack(bytes uint64) {
 	s.mu.Lock()
 	s.held = bytes / blockBytes
+	s.compressor.lowerCeiling()
 	s.unlock(&outbox{})
 }
 
@@ -52,6 +53,7 @@ func (s *Store) SetRoomBelow(bytes uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.below = bytes / blockBytes
+	s.compressor.lowerCeiling()
 }
 
 // unknownRoom is Store.below without a call of SetRoomBelow.
